@@ -146,10 +146,10 @@ impl Function {
         self
     }
 
-    /// Shows `look` the state of each node that starts in this process, before its first tick.
+    /// Shows `hook` the state of each node that starts in this process, before its first tick.
     #[doc(hidden)]
-    pub fn on_recovery(self, look: impl Fn(&dyn Node) + Send + Sync + 'static) -> Function {
-        Function { on_recovery: Some(Box::new(look)), ..self }
+    pub fn on_recovery(self, hook: impl Fn(&dyn Node) + Send + Sync + 'static) -> Function {
+        Function { on_recovery: Some(Box::new(hook)), ..self }
     }
 
     /// Sets the timeout, after which a call is cancelled and fails. The default is 30 seconds.
@@ -241,7 +241,7 @@ impl Registry {
 
 impl Functions for Registry {
     fn recovered(&self, node: &dyn Node) {
-        self.0.iter().filter_map(|function| function.on_recovery.as_ref()).for_each(|look| look(node));
+        self.0.iter().filter_map(|function| function.on_recovery.as_ref()).for_each(|hook| hook(node));
     }
 
     fn check(&self, calls: &[CallInfo]) -> Vec<String> {
@@ -375,13 +375,13 @@ impl Calling {
     /// are ready.
     pub fn start(
         protocol: &Arc<dyn Protocol>,
-        seat: NodePosition,
+        position: NodePosition,
         deployment: u64,
         node: &str,
         wake: impl Fn() + Send + 'static,
     ) -> io::Result<Option<Calling>> {
         let calls = protocol.calls();
-        if !calls.iter().any(|call| call.role == seat.role) {
+        if !calls.iter().any(|call| call.role == position.role) {
             return Ok(None);
         }
         let room = |call: &CallInfo| {
@@ -458,12 +458,12 @@ impl Calling {
 
     /// Calls that keep failing.
     pub fn failing(&self) -> Vec<CallStats> {
-        let told = |(name, failing): (&&str, &Failing)| CallStats {
+        let call_stats = |(name, failing): (&&str, &Failing)| CallStats {
             call: name.to_string(),
             failing_ms: (failing.last - failing.since).as_millis() as u64,
             why: failing.why.clone(),
         };
-        locked(&self.shared.fails).iter().map(told).collect()
+        locked(&self.shared.fails).iter().map(call_stats).collect()
     }
 }
 

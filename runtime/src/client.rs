@@ -137,7 +137,7 @@ pub(crate) struct Core<S> {
     /// The Unix time at which the clock read zero.
     epoch: Duration,
     /// The connection timeout.
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl<S: Sock> Core<S> {
@@ -163,9 +163,9 @@ impl<S: Sock> Core<S> {
         client.number_by_time(epoch);
         client.learn(&deployment.directory()?, Duration::ZERO);
         let security = Security::new(deployment, Dialler::Client(session))?;
-        let (deployment, patience) = (deployment.clone(), Duration::from_secs(10));
+        let (deployment, timeout) = (deployment.clone(), Duration::from_secs(10));
         let hosts = Names::of(&deployment);
-        Ok(Core { client, security, deployment, addresses, hosts, clock, epoch, patience })
+        Ok(Core { client, security, deployment, addresses, hosts, clock, epoch, timeout })
     }
 
     /// A node's current address.
@@ -188,8 +188,8 @@ impl<S: Sock> Core<S> {
         client.number_by_time(epoch);
         let security = Security::new(&self.deployment, Dialler::Client(session))?;
         let (deployment, addresses) = (self.deployment.clone(), self.addresses.clone());
-        let (hosts, patience) = (self.hosts.clone(), self.patience);
-        Ok(Core { client, security, deployment, addresses, hosts, clock, epoch, patience })
+        let (hosts, timeout) = (self.hosts.clone(), self.timeout);
+        Ok(Core { client, security, deployment, addresses, hosts, clock, epoch, timeout })
     }
 
     /// The time since the client was created.
@@ -232,7 +232,7 @@ impl<S: Sock> Core<S> {
     }
 
     /// Whether enough nodes have accepted the handshake. Returns `None` while that is undecided.
-    fn connected(&self, patience: Duration) -> Option<Result<(), ConnectError>> {
+    fn connected(&self, timeout: Duration) -> Option<Result<(), ConnectError>> {
         let waited = self.now();
         match self.client.connected() {
             Err((node, refusal)) => {
@@ -241,11 +241,11 @@ impl<S: Sock> Core<S> {
             // The remaining nodes may connect later.
             Ok((_, true)) => Some(Ok(())),
             Ok((true, _))
-                if self.client.has_tried_all() || waited > Duration::from_secs(1).min(patience / 2) =>
+                if self.client.has_tried_all() || waited > Duration::from_secs(1).min(timeout / 2) =>
             {
                 Some(Ok(()))
             }
-            Ok(_) if waited > patience => Some(Err(self.unreachable())),
+            Ok(_) if waited > timeout => Some(Err(self.unreachable())),
             Ok(_) => None,
         }
     }

@@ -79,17 +79,18 @@ impl Control {
         Control::connect_within(protocol, deployment, node, TIMEOUT)
     }
 
-    /// Like [`Control::connect`], with `patience` as the timeout for each response.
+    /// Like [`Control::connect`], with a timeout for each response.
     pub fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
         node: NodeIndex,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Control, QueryError> {
         let name = deployment.node_name(node);
         let layout = deployment.layout();
         let addresses = deployment.addresses().ok_or(QueryError::Connect(ConnectError::NoAddresses))?;
-        let seat = layout.seat(node).ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
+        let position =
+            layout.position(node).ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
         let names = Names::of(deployment);
         let (located, address) =
             (names.all(addresses[node.0 as usize]), names.show(addresses[node.0 as usize]));
@@ -106,7 +107,7 @@ impl Control {
                 all[1..].iter().fold(connect(&all[0]), |first, at| first.or_else(|e| connect(at).or(Err(e))))
             })
             .map_err(unreachable)?;
-        socket.set_read_timeout(Some(patience))?;
+        socket.set_read_timeout(Some(timeout))?;
         // A process is listening, so do not report the node as not running.
         let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => {
@@ -114,7 +115,7 @@ impl Control {
             }
             _ => unreachable(error),
         })?;
-        let of_role = protocol.tables().into_iter().filter(|t| t.role == seat.role);
+        let of_role = protocol.tables().into_iter().filter(|t| t.role == position.role);
         let tables = of_role
             .map(|t| (t.name.to_string(), Schema::Tuple(t.columns.into_iter().map(|c| c.1).collect())));
         let mut control = Control { socket, input: Vec::new(), tables: tables.collect() };
@@ -124,7 +125,7 @@ impl Control {
             layout: hello::layout_hash(&layout),
             durability: 0,
             at: 0,
-            seat: Default::default(),
+            slot: Default::default(),
             extent: Default::default(),
             from: Dialler::Tool,
             to: node.0,
@@ -226,8 +227,10 @@ impl Control {
         loop {
             let (kind, payload) = self.receive()?;
             match (kind, payload.split_first()) {
-                (Kind::Tell, Some((&code @ (0 | 1), answer))) => return Ok((code == 1, answer.to_vec())),
-                (Kind::Tell, Some((2, message))) => {
+                (Kind::QueryReply, Some((&code @ (0 | 1), answer))) => {
+                    return Ok((code == 1, answer.to_vec()));
+                }
+                (Kind::QueryReply, Some((2, message))) => {
                     return Err(QueryError::Declined(String::from_utf8_lossy(message).into_owned()));
                 }
                 (Kind::Beat, _) => {}

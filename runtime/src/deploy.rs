@@ -268,14 +268,19 @@ impl Deployment {
         self.roles.iter().enumerate().flat_map(role).collect()
     }
 
-    /// The name of the arbiter that must acknowledge this node's WAL, if any.
-    pub(crate) fn arbiter_of(&self, protocol: &dyn Protocol, seat: NodePosition) -> Option<String> {
-        let (arbiter, me) = (self.arbiter(protocol)?, self.layout().index(seat));
-        (self.speculates(protocol)[me.0 as usize] && me != arbiter).then(|| self.node_name(arbiter))
+    /// The name of the fencing coordinator that must acknowledge this node's WAL, if any.
+    pub(crate) fn fencing_coordinator_of(
+        &self,
+        protocol: &dyn Protocol,
+        position: NodePosition,
+    ) -> Option<String> {
+        let (fencing_coordinator, me) = (self.fencing_coordinator(protocol)?, self.layout().index(position));
+        (self.speculates(protocol)[me.0 as usize] && me != fencing_coordinator)
+            .then(|| self.node_name(fencing_coordinator))
     }
 
-    /// The arbiter, which fences silent nodes, if there is one.
-    pub(crate) fn arbiter(&self, protocol: &dyn Protocol) -> Option<NodeIndex> {
+    /// The fencing coordinator, which fences silent nodes, if there is one.
+    pub(crate) fn fencing_coordinator(&self, protocol: &dyn Protocol) -> Option<NodeIndex> {
         self.syncs.cut_off?;
         self.speculates(protocol)
             .iter()
@@ -392,24 +397,16 @@ impl Deployment {
     }
 
     /// A node's name, as in `participant.2`.
-    pub fn node_name(&self, index: NodeIndex) -> String {
-        match self.layout().seat(index) {
-            Some(seat) => self.seat_name(seat),
-            None => format!("node {}", index.0),
-        }
+    pub fn node_name(&self, node: impl NodeRef) -> String {
+        node.name_in(self)
     }
 
-    /// Like [`Deployment::node_name`], for a member slot.
-    pub fn seat_name(&self, seat: NodePosition) -> String {
-        self.layout().seat_name(&self.roles[usize::from(seat.role)].name, seat)
-    }
-
-    /// The inverse of [`Deployment::seat_name`].
-    pub fn find_seat(&self, name: &str) -> Option<NodePosition> {
+    /// The inverse of [`Deployment::node_name`].
+    pub fn find_node(&self, name: &str) -> Option<NodePosition> {
         let layout = self.layout();
         (0..layout.nodes())
-            .filter_map(|i| layout.seat(NodeIndex(i)))
-            .find(|&seat| self.seat_name(seat) == name)
+            .filter_map(|i| layout.position(NodeIndex(i)))
+            .find(|&position| self.node_name(position) == name)
     }
 
     /// The address at which an individually started node serves metrics and health checks over HTTP. The first node of
@@ -422,8 +419,29 @@ impl Deployment {
     }
 
     /// A node's data directory.
-    pub fn node_dir(&self, seat: NodePosition) -> PathBuf {
-        self.data_dir.join(self.seat_name(seat))
+    pub fn node_dir(&self, position: NodePosition) -> PathBuf {
+        self.data_dir.join(self.node_name(position))
+    }
+}
+
+/// Identifies a node of a deployment: a [`NodeIndex`] or a [`NodePosition`].
+pub trait NodeRef {
+    /// See [`Deployment::node_name`].
+    fn name_in(self, deployment: &Deployment) -> String;
+}
+
+impl NodeRef for NodePosition {
+    fn name_in(self, deployment: &Deployment) -> String {
+        deployment.layout().node_name(&deployment.roles[usize::from(self.role)].name, self)
+    }
+}
+
+impl NodeRef for NodeIndex {
+    fn name_in(self, deployment: &Deployment) -> String {
+        match deployment.layout().position(self) {
+            Some(position) => position.name_in(deployment),
+            None => format!("node {}", self.0),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::deploy::directory::{DirectoryFile, move_to};
 use crate::deploy::names::Names;
 use crate::linger::Linger;
 use crate::monitor::Board;
-use crate::observe::Telling;
+use crate::observe::Subscription;
 use crate::rescale::drain::Drain;
 use crate::slow;
 use crate::store::{DIVERGED, ROUTING, Sampler, Store, StoreError};
@@ -155,7 +155,7 @@ struct World {
     directory: Option<DirectoryFile>,
     security: Security,
     store: Option<Store>,
-    telling: Option<Telling>,
+    subscription: Option<Subscription>,
     traces: Option<Traces>,
     calling: Option<Calling>,
 }
@@ -184,13 +184,13 @@ impl Environment for World {
         let addresses = self.addresses.iter().map(|&address| self.names.locate(address).unwrap_or(address));
         Some(Placement { layout: Layout::clone(&self.layout), addresses: addresses.collect() })
     }
-    fn met(&mut self, lives: &BTreeMap<u32, PeerIncarnation>) {
-        self.store.iter_mut().for_each(|store| store.keep_met(lives));
+    fn met(&mut self, incarnations: &BTreeMap<u32, PeerIncarnation>) {
+        self.store.iter_mut().for_each(|store| store.keep_met(incarnations));
     }
     fn diverged(&mut self) {
         self.store.iter_mut().for_each(|store| store.note(DIVERGED, String::new()));
     }
-    fn forgets(&self) -> bool {
+    fn is_volatile(&self) -> bool {
         self.store.is_none()
     }
     fn contested(&self) -> bool {
@@ -202,10 +202,10 @@ impl Environment for World {
     fn sync(&mut self) {
         self.store.iter_mut().for_each(Store::sync);
     }
-    fn stable(&mut self) -> Result<u64, Exit> {
-        Ok(self.store.as_mut().map_or(Ok(0), Store::stable)?)
+    fn durable(&mut self) -> Result<u64, Exit> {
+        Ok(self.store.as_mut().map_or(Ok(0), Store::durable)?)
     }
-    fn unstable_bytes(&self) -> usize {
+    fn unsynced_bytes(&self) -> usize {
         self.store.as_ref().map_or(0, Store::waiting_bytes)
     }
     fn wants_snapshot(&self, coming: u64) -> bool {
@@ -216,12 +216,12 @@ impl Environment for World {
             store.snapshot(node, record);
         }
     }
-    fn listens(&self) -> bool {
-        self.telling.is_some()
+    fn has_subscriber(&self) -> bool {
+        self.subscription.is_some()
     }
-    fn tell(&mut self, events: &Batch) -> Result<(), Exit> {
-        match &mut self.telling {
-            Some(telling) => Ok(telling.tell(events)?),
+    fn deliver_events(&mut self, events: &Batch) -> Result<(), Exit> {
+        match &mut self.subscription {
+            Some(subscription) => Ok(subscription.deliver_events(events)?),
             None => Ok(()),
         }
     }
@@ -232,7 +232,7 @@ impl Environment for World {
         traces::clock()
     }
     fn traced(&mut self, span: &host::Span) {
-        self.traces.iter().for_each(|traces| traces.tell(span));
+        self.traces.iter().for_each(|traces| traces.record(span));
     }
     fn call(&mut self, calls: &Batch) {
         let calling = self.calling.as_mut();
@@ -243,7 +243,7 @@ impl Environment for World {
 /// What a driver needs to know besides its host's [`Config`].
 pub(crate) struct Setting {
     pub protocol: Arc<dyn Protocol>,
-    pub seat: NodePosition,
+    pub position: NodePosition,
     pub layout: Arc<Layout>,
     pub addresses: Vec<SocketAddr>,
     pub names: Names,
@@ -258,7 +258,7 @@ pub(crate) struct Setting {
     pub store: Option<Store>,
     pub sampler: Sampler,
     /// The receiver of durable events.
-    pub telling: Option<Telling>,
+    pub subscription: Option<Subscription>,
     /// The receiver of trace spans.
     pub traces: Option<Traces>,
     /// Runs the node's calls, if it has any. Its waker must wake this event loop.
@@ -314,13 +314,13 @@ impl Driver {
             ready: AtomicBool::new(false),
         };
         let tables =
-            setting.protocol.tables().into_iter().filter(|t| t.role == setting.seat.role && !t.ghost);
+            setting.protocol.tables().into_iter().filter(|t| t.role == setting.position.role && !t.ghost);
         let tables = tables.map(|t| {
             let columns = t.columns.into_iter().map(|(_, schema)| schema).collect();
             (t.name.to_string(), Schema::Tuple(columns))
         });
         let base = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        let policy = GroupPolicy::of(&*setting.protocol, &setting.layout, setting.seat.role);
+        let policy = GroupPolicy::of(&*setting.protocol, &setting.layout, setting.position.role);
         let world = World {
             registry: poll.registry().try_clone()?,
             layout: setting.layout,
@@ -329,7 +329,7 @@ impl Driver {
             directory: setting.directory,
             security: setting.security,
             store: setting.store,
-            telling: setting.telling,
+            subscription: setting.subscription,
             traces: setting.traces,
             calling: setting.calling,
         };
@@ -359,7 +359,7 @@ impl Driver {
             incarnation,
             peers,
             shares_process: setting.shares_process,
-            role: setting.protocol.roles()[usize::from(setting.seat.role)],
+            role: setting.protocol.roles()[usize::from(setting.position.role)],
             tables: tables.collect(),
         })
     }

@@ -76,9 +76,9 @@ impl LocalCluster {
         let layout = deployment.layout();
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for i in 0..layout.nodes() {
-            let seat = layout.seat(NodeIndex(i)).expect("a node of the layout");
-            let address = start::address_of(&deployment, &layout, seat);
-            let listener = start::listen(&deployment, &deployment.seat_name(seat), address)?;
+            let position = layout.position(NodeIndex(i)).expect("a node of the layout");
+            let address = start::address_of(&deployment, &layout, position);
+            let listener = start::listen(&deployment, &deployment.node_name(position), address)?;
             addresses.push(start::bound(&listener, address)?);
             listeners.push(listener);
         }
@@ -98,15 +98,15 @@ impl LocalCluster {
 
     fn run(&mut self, node: usize, listener: TcpListener) -> Result<(), StartError> {
         let layout = self.deployment.layout();
-        let seat = layout.seat(NodeIndex(node as u32)).expect("a node of the layout");
+        let position = layout.position(NodeIndex(node as u32)).expect("a node of the layout");
         let addresses = self.deployment.addresses().expect("filled in at the start");
-        let observer = (self.observers)(seat);
+        let observer = (self.observers)(position);
         let slot = &mut self.nodes[node];
         slot.incarnation += 1;
         let driver = start::driver(
             &self.protocol,
             &self.deployment,
-            seat,
+            position,
             listener,
             addresses,
             slot.incarnation,
@@ -114,7 +114,7 @@ impl LocalCluster {
             observer,
         )?;
         let remote = driver.remote();
-        let name = self.deployment.seat_name(seat);
+        let name = self.deployment.node_name(position);
         let thread = std::thread::Builder::new().name(name.clone()).spawn(move || {
             let exit = driver.run();
             if !matches!(exit, Exit::Stopped) {
@@ -192,8 +192,8 @@ impl LocalCluster {
 
     /// Fails if a node that has run has lost its data directory.
     fn check_present(&self, node: NodeIndex) -> Result<(), StartError> {
-        let seat = self.deployment.layout().seat(node).expect("a node of the layout");
-        crate::store::check_present(self.protocol.as_ref(), &self.deployment, seat, true)
+        let position = self.deployment.layout().position(node).expect("a node of the layout");
+        crate::store::check_present(self.protocol.as_ref(), &self.deployment, position, true)
             .map_err(|error| StartError::Store { node: self.deployment.node_name(node), error })
     }
 

@@ -36,7 +36,7 @@ pub use supervisor::Restart;
 use crate::deploy::Deployment;
 use crate::start::{self, StartError};
 use anabranch_core::node::{NodeIndex, Protocol, fate_of};
-use process::{Process, Said, Stage};
+use process::{OutputLine, Process, Stage};
 use spec::Spec;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ pub struct LaunchOptions {
     /// Arguments that make it call [`child`].
     pub args: Vec<OsString>,
     /// The timeout for methods that wait for nodes to become ready.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl LaunchOptions {
@@ -64,7 +64,7 @@ impl LaunchOptions {
         let args = args.iter().map(OsString::from).collect();
         let own = PathBuf::from("/proc/self/exe");
         let program = if own.exists() { own } else { std::env::current_exe()? };
-        Ok(LaunchOptions { program, args, patience: Duration::from_secs(30) })
+        Ok(LaunchOptions { program, args, timeout: Duration::from_secs(30) })
     }
 }
 
@@ -110,9 +110,9 @@ pub struct Cluster {
     addresses: Vec<Option<SocketAddr>>,
     /// Whether some nodes are started by other supervisors, perhaps on other hosts.
     apart: bool,
-    heard: Receiver<Said>,
+    heard: Receiver<OutputLine>,
     /// Cloned for each new process.
-    hears: Sender<Said>,
+    hears: Sender<OutputLine>,
 }
 
 struct Slot {
@@ -167,17 +167,18 @@ impl Cluster {
             return Err(error);
         }
         let layout = deployment.layout();
-        let seats = (0..layout.nodes()).map(|i| layout.seat(NodeIndex(i)).expect("a node of the layout"));
+        let positions =
+            (0..layout.nodes()).map(|i| layout.position(NodeIndex(i)).expect("a node of the layout"));
         // The address of an empty member slot need not be known.
         let present = deployment.present_nodes();
-        let given = |seat| {
-            let address = start::address_of(&deployment, &layout, seat);
-            let node = layout.index(seat);
+        let given = |position| {
+            let address = start::address_of(&deployment, &layout, position);
+            let node = layout.index(position);
             (address.port() != 0 || deployment.is_spare(node) || !present.contains(&node)).then_some(address)
         };
-        let addresses = seats.clone().map(given).collect();
-        let slot = |seat| Slot {
-            name: deployment.seat_name(seat),
+        let addresses = positions.clone().map(given).collect();
+        let slot = |position| Slot {
+            name: deployment.node_name(position),
             incarnation: 0,
             resets: 0,
             has_run: false,
@@ -186,7 +187,7 @@ impl Cluster {
             process: None,
             ended: None,
         };
-        let nodes = seats.map(slot).collect();
+        let nodes = positions.map(slot).collect();
         let (hears, heard) = channel();
         Ok(Cluster { protocol, deployment, options, nodes, addresses, apart: false, heard, hears })
     }
@@ -246,7 +247,7 @@ impl Cluster {
     /// too.
     pub fn slow_down(&mut self, factor: u32) {
         // If the write fails, the process has exited, and the end of its output reports that.
-        self.running().for_each(|process| _ = process.say(&format!("slow {factor}")));
+        self.running().for_each(|process| _ = process.send_line(&format!("slow {factor}")));
     }
 
     /// Kills a node as `kill -9` does, for fault tests.
@@ -284,8 +285,8 @@ impl Cluster {
         self.nodes.iter_mut().filter_map(|slot| slot.process.as_mut())
     }
 
-    fn hear_ends(&mut self, patience: Duration) {
-        let until = Instant::now() + patience;
+    fn hear_ends(&mut self, timeout: Duration) {
+        let until = Instant::now() + timeout;
         while self.running().next().is_some() && Instant::now() < until {
             self.hear(until.saturating_duration_since(Instant::now()), &mut |_| {});
         }
@@ -328,7 +329,7 @@ impl Cluster {
         stage: Stage,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), StartError> {
-        let until = Instant::now() + self.options.patience;
+        let until = Instant::now() + self.options.timeout;
         loop {
             let mut late = Vec::new();
             for node in nodes {
@@ -351,30 +352,30 @@ impl Cluster {
         }
     }
 
-    /// Waits up to `patience` for a line from any node, then handles all pending lines.
-    fn hear(&mut self, patience: Duration, progress: &mut dyn FnMut(Progress)) {
-        let mut next = self.heard.recv_timeout(patience).ok();
-        while let Some(said) = next {
-            self.take(said, progress);
+    /// Waits up to `timeout` for a line from any node, then handles all pending lines.
+    fn hear(&mut self, timeout: Duration, progress: &mut dyn FnMut(Progress)) {
+        let mut next = self.heard.recv_timeout(timeout).ok();
+        while let Some(output) = next {
+            self.take(output, progress);
             next = self.heard.try_recv().ok();
         }
     }
 
-    fn take(&mut self, said: Said, progress: &mut dyn FnMut(Progress)) {
-        let slot = &mut self.nodes[said.node];
-        let current = slot.incarnation == said.incarnation;
+    fn take(&mut self, output: OutputLine, progress: &mut dyn FnMut(Progress)) {
+        let slot = &mut self.nodes[output.node];
+        let current = slot.incarnation == output.incarnation;
         let Some(process) = slot.process.as_mut().filter(|_| current) else { return };
         let name = slot.name.clone();
-        let Some(line) = said.line else {
+        let Some(line) = output.line else {
             let (orderly, how) = slot.process.take().expect("seen above").end();
-            slot.ended = Some(Ended { node: NodeIndex(said.node as u32), name, orderly, how });
+            slot.ended = Some(Ended { node: NodeIndex(output.node as u32), name, orderly, how });
             return;
         };
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("listening", address) if process.stage == Stage::Started => {
                 let Ok(address) = address.parse() else { return };
-                process.stage = Stage::Listens;
-                self.addresses[said.node] = Some(address);
+                process.stage = Stage::Listening;
+                self.addresses[output.node] = Some(address);
                 progress(Progress::Listening { node: name, address, pid: process.pid() });
                 self.introduce();
             }
@@ -401,10 +402,10 @@ impl Cluster {
         }
         let addresses: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
         let line = format!("peers {}", addresses.join(" "));
-        for process in self.running().filter(|process| process.stage == Stage::Listens) {
+        for process in self.running().filter(|process| process.stage == Stage::Listening) {
             process.stage = Stage::Introduced;
             // If the write fails, the process has exited, and the end of its output reports that.
-            let _ = process.say(&line);
+            let _ = process.send_line(&line);
         }
     }
 }

@@ -18,8 +18,8 @@ pub(crate) struct Linger {
 }
 
 impl Linger {
-    /// Polls `look` repeatedly, yielding in between. Returns `None` if the caller should sleep instead.
-    pub fn until<T>(&mut self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    /// Calls `poll` repeatedly, yielding in between. Returns `None` if the caller should sleep instead.
+    pub fn until<T>(&mut self, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
         // A slowed thread would pay for its spinning as if it were work.
         if crate::slow::is_slowed() {
             return None;
@@ -32,7 +32,7 @@ impl Linger {
         }
         let begun = Instant::now();
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 self.credit = CREDIT.min(self.credit + 1);
                 return Some(found);
             }

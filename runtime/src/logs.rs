@@ -256,8 +256,8 @@ mod tests {
             tracing::info!(target: "noise", "hidden");
         };
         let text = logged(LogFormat::Text, "info,noise=warn", log);
-        let said: Vec<&str> = text.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
-        assert_eq!(said, ["WARN  a.1: no answer:; silent peer=b.0 tries=3\n"]);
+        let messages: Vec<&str> = text.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
+        assert_eq!(messages, ["WARN  a.1: no answer:; silent peer=b.0 tries=3\n"]);
         let json = logged(LogFormat::Json, "info,noise=warn", log).concat();
         let json: Value = serde_json::from_str(&json).expect("one object");
         let fields = ["node", "level", "message", "peer", "tries"].map(|name| json[name].as_str());

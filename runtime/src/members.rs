@@ -98,8 +98,8 @@ impl<'a> Survey<'a> {
             survey.deployment.follow(&survey.directory);
             // If no node responded, try the empty slots too: all initial members may have left.
             let nobody = !tried.is_empty() && survey.answers.values().all(Result::is_err);
-            let seats = (0..deployment.layout().nodes()).map(NodeIndex);
-            let asked = seats.filter(|node| nobody || !survey.directory.is_absent(node.0));
+            let slots = (0..deployment.layout().nodes()).map(NodeIndex);
+            let asked = slots.filter(|node| nobody || !survey.directory.is_absent(node.0));
             let nodes: Vec<NodeIndex> =
                 asked.filter(|&node| tried.insert((node, survey.address(node)))).collect();
             if nodes.is_empty() {
@@ -247,7 +247,9 @@ impl<'a> Survey<'a> {
             self.parts(node).into_iter().flat_map(|part| self.fellows(part)).collect();
         let layout = self.deployment.layout();
         let counts = |other: &NodeIndex| {
-            members.zip(layout.seat(*other)).is_none_or(|(members, seat)| members.contains(&seat.instance))
+            members
+                .zip(layout.position(*other))
+                .is_none_or(|(members, position)| members.contains(&position.instance))
         };
         fellows.into_iter().filter(counts).find_map(|other| {
             let name = self.deployment.node_name(other);
@@ -266,8 +268,11 @@ impl<'a> Survey<'a> {
     /// from them.
     pub fn down_together(&self, node: NodeIndex) -> Option<String> {
         let (layout, own) = (self.deployment.layout(), self.instance(node));
-        let is_only =
-            |node| layout.seat(node).is_some_and(|seat| layout.roles[usize::from(seat.role)].instances == 1);
+        let is_only = |node| {
+            layout
+                .position(node)
+                .is_some_and(|position| layout.roles[usize::from(position.role)].instances == 1)
+        };
         let mut down = self.away(node).into_iter().filter(|other| !own.contains(other));
         let other = down.find(|&other| !self.is_stopped() && (is_only(node) || is_only(other)))?;
         Some(format!(
@@ -281,11 +286,11 @@ impl<'a> Survey<'a> {
     /// majority. `members` are the protocol's voting members, if it tracks them.
     pub fn lacks_majority(&self, node: NodeIndex, members: Option<&[u32]>) -> Option<(usize, usize)> {
         let layout = self.deployment.layout();
-        let seat = |node| layout.seat(node).expect("a node of the layout");
-        let role = seat(node).role;
-        let others = self.fellows(node).into_iter().map(|other| seat(other).instance);
+        let position = |node| layout.position(node).expect("a node of the layout");
+        let role = position(node).role;
+        let others = self.fellows(node).into_iter().map(|other| position(other).instance);
         let (others, all) = match members {
-            Some(members) if members.contains(&seat(node).instance) => {
+            Some(members) if members.contains(&position(node).instance) => {
                 (others.filter(|other| members.contains(other)).count(), members.len())
             }
             None if uses_majority(self.protocol, role) => {
@@ -314,7 +319,7 @@ impl<'a> Survey<'a> {
                 || self.is_unheard(other, node)
         };
         let layout = self.deployment.layout();
-        let role = |node: &NodeIndex| layout.seat(*node).map(|seat| seat.role);
+        let role = |node: &NodeIndex| layout.position(*node).map(|position| position.role);
         let mut roles = others.chunk_by(|one, other| role(one) == role(other));
         !troubled(DISK) && roles.all(|role| 2 * role.iter().filter(cut).count() <= role.len())
     }
@@ -346,7 +351,7 @@ impl<'a> Survey<'a> {
     /// The other members with the same role and partition as `node`.
     fn fellows(&self, node: NodeIndex) -> Vec<NodeIndex> {
         let layout = self.deployment.layout();
-        let part = |node| layout.seat(node).map(|seat| (seat.role, seat.partition));
+        let part = |node| layout.position(node).map(|position| (position.role, position.partition));
         self.present().filter(|&other| other != node && part(other) == part(node)).collect()
     }
 
@@ -432,17 +437,23 @@ impl<'a> Survey<'a> {
     }
 
     /// Allows a node whose state is in the log service to start only at `address`.
-    fn place(&self, node: NodeIndex, address: SocketAddr, untold: &Directory) -> Result<(), ChangeError> {
-        let seat = self.deployment.layout().seat(node).expect("a node of the layout");
-        store::place(&self.deployment, seat, address, untold)
+    fn place(
+        &self,
+        node: NodeIndex,
+        address: SocketAddr,
+        unannounced: &Directory,
+    ) -> Result<(), ChangeError> {
+        let position = self.deployment.layout().position(node).expect("a node of the layout");
+        store::place(&self.deployment, position, address, unannounced)
             .map_err(|error| ChangeError::Unheard(error.to_string()))
     }
 
-    /// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other parts.
+    /// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other
+    /// parts.
     pub fn instance(&self, node: NodeIndex) -> Vec<NodeIndex> {
         let (layout, roles) = (self.deployment.layout(), self.protocol.role_infos());
         let whole = |role: u16| roles[usize::from(role)].whole.unwrap_or(role);
-        let instance = |node| layout.seat(node).map(|seat| (whole(seat.role), seat.instance));
+        let instance = |node| layout.position(node).map(|position| (whole(position.role), position.instance));
         (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()
     }
 
@@ -451,13 +462,13 @@ impl<'a> Survey<'a> {
         self.answers.values().all(Result::is_err)
     }
 
-    /// Makes a change, and waits up to `patience` until all reachable nodes know of it. Returns the nodes that do not
+    /// Makes a change, and waits up to `timeout` until all reachable nodes know of it. Returns the nodes that do not
     /// know yet, which learn of it when they reconnect.
     pub fn change(
         mut self,
         node: NodeIndex,
         change: Change,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<NodeIndex>, ChangeError> {
         if change == Change::Remove {
             self.watch();
@@ -471,8 +482,8 @@ impl<'a> Survey<'a> {
         if self.is_done(node, change) {
             return Ok(self.away(node));
         }
-        // If peers may depend on the node's WAL, only the node can report where it ends, or the arbiter if the node was
-        // fenced.
+        // If peers may depend on the node's WAL, only the node can report where it ends, or the fencing coordinator if
+        // the node was fenced.
         let speculates = self.deployment.speculates(self.protocol);
         let retires = change == Change::Remove && speculates[node.0 as usize];
         let fellows = self.fellows(node);
@@ -489,27 +500,27 @@ impl<'a> Survey<'a> {
             // Concurrent commands for one role pick the same node, which serialises them.
             deciders.sort_by_key(|&other| (!self.works(other, node), fellows.contains(&other)));
         }
-        let mut told = Err(QueryError::Declined("no node that can decide the change is reachable".into()));
+        let mut outcome = Err(QueryError::Declined("no node that can decide the change is reachable".into()));
         for decider in deciders {
             // A node whose disk hangs would apply the change at some unknown later time.
             if !self.writes(decider) {
                 continue;
             }
             let Some(Ok((control, _))) = self.answers.get_mut(&decider) else { continue };
-            told = control.set_member_slot(node, address, stays);
+            outcome = control.set_member_slot(node, address, stays);
             // Only some nodes can decide a speculating node's removal, so try the next.
-            if told.is_ok() || !retires {
+            if outcome.is_ok() || !retires {
                 break;
             }
         }
         let mut late = self.away(node);
-        told.map_err(|error| match error {
+        outcome.map_err(|error| match error {
             QueryError::Declined(why) => ChangeError::Unheard(why),
             _ => ChangeError::Pending,
         })?;
 
         let before = self.directory.version(node.0);
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         let mut known = false;
         let peers = BTreeSet::from_iter(self.peers(node));
         for (other, answer) in self.answers.into_iter().filter(|(other, _)| peers.contains(other)) {
@@ -560,7 +571,7 @@ impl<'a> Survey<'a> {
             (Change::Remove, _) => {}
         }
         let layout = deployment.layout();
-        let role = layout.seat(node).expect("a node of the layout").role;
+        let role = layout.position(node).expect("a node of the layout").role;
         let instances = layout.roles[usize::from(role)].instances;
         let partitions = layout.roles[usize::from(role)].partitions;
         let first = layout.first(role);

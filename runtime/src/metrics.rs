@@ -52,7 +52,7 @@ pub struct NodeStats {
     pub peers: Vec<PeerStats>,
     /// The names of the empty member slots.
     pub absent: Vec<String>,
-    /// The arbiter, which fences silent nodes, if there is one.
+    /// The fencing coordinator, which fences silent nodes, if there is one.
     pub arbiter: Option<String>,
     /// How long the oldest held output has waited for durability: of this node's WAL and, under speculative durability,
     /// of its peers'.
@@ -97,11 +97,11 @@ pub struct PeerStats {
     pub given_up: bool,
     /// Under speculative durability, whether outputs wait for the peer's WAL.
     pub awaited: bool,
-    /// Whether the peer is the arbiter, without which no response is released.
+    /// Whether the peer is the fencing coordinator, without which no response is released.
     pub arbiter: bool,
-    /// Whether the peer is fenced. Only the arbiter reports this.
+    /// Whether the peer is fenced. Only the fencing coordinator reports this.
     pub cut_off: bool,
-    /// Whether the peer has reported to the arbiter that its disk hangs.
+    /// Whether the peer has reported to the fencing coordinator that its disk hangs.
     pub stuck: bool,
     /// Why the handshake was rejected, if either side gave a reason.
     pub refusal: Option<String>,
@@ -201,12 +201,12 @@ impl NodeStats {
     /// The health problems that this node observes.
     pub fn health_problems(&self) -> Vec<HealthProblem> {
         let mut troubles = Vec::new();
-        let mut say =
+        let mut report =
             |with: &str, text: String| troubles.push(HealthProblem { with: with.to_string(), text });
         if self.crowded {
             let text = "it refuses new clients, because it has reached its limit of open files: raise the \
                  limit, or find out what holds the connections";
-            say("its clients", text.into());
+            report("its clients", text.into());
         }
         let disk = self.disk.clone().unwrap_or_default();
         if disk.busy_ms >= SLOW_MS {
@@ -223,37 +223,37 @@ impl NodeStats {
                      that works"
                 ),
             };
-            say(DISK, text);
+            report(DISK, text);
         }
         for CallStats { call, failing_ms, why } in &self.failing {
             if *failing_ms >= SLOW_MS {
                 let time = time(*failing_ms);
-                say(
+                report(
                     &format!("calls of `{call}`"),
                     format!("all calls of `{call}` have failed for {time}: {why}"),
                 );
             }
         }
         for why in self.alarms.iter().chain(&self.warnings) {
-            say(&format!("cleared \"{why}\""), why.clone());
+            report(&format!("cleared \"{why}\""), why.clone());
         }
         if self.in_doubt {
             let text = "its program broke its own rules in a state that may be rolled back: the node stalls \
                  until the nodes that it depends on confirm that state or roll it back";
-            say("its program", text.into());
+            report("its program", text.into());
         }
         if let Some(name) = self.arbiter.as_ref().filter(|arbiter| self.absent.contains(arbiter)) {
             let text = "the fencing coordinator, has been removed, and responses that depend on changes of \
                  speculative nodes wait for it: add it again";
-            say(name, format!("{name}, {text} (`anabranch replace`, `anabranch member add`)"));
+            report(name, format!("{name}, {text} (`anabranch replace`, `anabranch member add`)"));
         }
-        self.peer_problems(&mut say);
-        self.backpressure_problem(disk.waiting_bytes, &mut say);
+        self.peer_problems(&mut report);
+        self.backpressure_problem(disk.waiting_bytes, &mut report);
         troubles
     }
 
-    fn peer_problems(&self, say: &mut impl FnMut(&str, String)) {
-        // Without the arbiter no WAL commits, so do not blame the peers' disks.
+    fn peer_problems(&self, report: &mut impl FnMut(&str, String)) {
+        // Without the fencing coordinator no WAL commits, so do not blame the peers' disks.
         let away = |peer: &PeerStats| !peer.connected || peer.silent_ms >= SLOW_MS;
         let unvouched = self.peers.iter().any(|peer| peer.arbiter && away(peer));
         for peer in &self.peers {
@@ -264,25 +264,25 @@ impl NodeStats {
                      until it restarts: if it is running, it exits when the two nodes reconnect; if this \
                      applies to most nodes of a role, this node exits instead"
                 );
-                say(name, text);
+                report(name, text);
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
                 let unknown = "check that it is running, and that the network connects the two nodes";
                 let (time, why) = (time(peer.silent_ms), peer.refusal.as_deref().unwrap_or(unknown));
-                say(
+                report(
                     name,
                     format!("{name} has been out of reach for {time}: {why}{}", peer.outage_consequence()),
                 );
             } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS && (peer.arbiter || !unvouched)
             {
                 let time = time(self.lag_ms);
-                say(
+                report(
                     name,
                     format!(
                         "responses have waited for {time} for {name} to report its WAL durable: check that node"
                     ),
                 );
             } else if peer.connected && peer.queued_bytes >= FAR_BEHIND && !self.pressed && !self.full {
-                say(
+                report(
                     name,
                     format!(
                         "{name} is far behind, and its backpressure is ignored: check its link, disk and CPU"
@@ -292,14 +292,14 @@ impl NodeStats {
         }
     }
 
-    fn backpressure_problem(&self, unsynced: u64, say: &mut impl FnMut(&str, String)) {
+    fn backpressure_problem(&self, unsynced: u64, report: &mut impl FnMut(&str, String)) {
         let slowest = self.peers.iter().filter(|peer| peer.connected).max_by_key(|peer| peer.queued_bytes);
         let queued = slowest.map_or(0, |peer| peer.queued_bytes);
         match (self.pressed, slowest, self.peers.iter().find(|peer| peer.pressed)) {
             _ if self.full => {
                 let text = "it accepts no requests, because its speculative data has reached `queue_bytes`: \
                      check which node is unreachable or has a slow disk";
-                say(REQUESTS, text.into());
+                report(REQUESTS, text.into());
             }
             (true, Some(peer), _) if queued > unsynced => {
                 let alike = self.peers.iter().filter(|peer| peer.connected && 2 * peer.queued_bytes > queued);
@@ -312,11 +312,11 @@ impl NodeStats {
                         alike.join(", ")
                     ),
                 };
-                say(REQUESTS, format!("no requests are accepted (backpressure), since {why}"));
+                report(REQUESTS, format!("no requests are accepted (backpressure), since {why}"));
             }
             (true, ..) => {
                 let bytes = size(unsynced);
-                say(
+                report(
                     REQUESTS,
                     format!(
                         "no requests are accepted (backpressure), since its disk is slow: {bytes} wait for it"
@@ -325,7 +325,7 @@ impl NodeStats {
             }
             (false, _, Some(peer)) => {
                 let name = &peer.node;
-                say(
+                report(
                     REQUESTS,
                     format!(
                         "no requests are accepted (backpressure), since {name} waits for a slow node or \
@@ -454,8 +454,8 @@ mod tests {
             change(&mut stats);
             let found = stats.health_problems();
             assert_eq!(found.len(), expect.len(), "{found:?}");
-            for (trouble, (with, says)) in found.iter().zip(expect) {
-                assert!(trouble.with == *with && trouble.text.contains(says), "{trouble:?}");
+            for (trouble, (with, text)) in found.iter().zip(expect) {
+                assert!(trouble.with == *with && trouble.text.contains(text), "{trouble:?}");
             }
         };
         check(&|_| {}, &[]);

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// The minimum interval between publications.
 const EVERY: Duration = Duration::from_millis(250);
 /// How often the monitor checks the statistics.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A problem is logged after this many consecutive checks, since a full queue is often transient.
 const LASTS: u32 = 6;
 /// An event loop that has published nothing for this long has stalled.
@@ -55,38 +55,38 @@ impl Board {
 
     /// Whether `/ready` would succeed.
     pub fn is_ready(&self) -> bool {
-        self.look().ready().is_ok()
+        self.loop_state().ready().is_ok()
     }
 
-    fn look(&self) -> Look {
+    fn loop_state(&self) -> LoopState {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match last {
-            None => Look::Recovers,
-            Some((at, stats)) if at.elapsed() >= STUCK => Look::Stuck(at.elapsed(), Box::new(stats)),
-            Some((_, stats)) if self.is_vacant.load(Ordering::Relaxed) => Look::Vacant(Box::new(stats)),
-            Some((_, stats)) => Look::Turns(Box::new(stats)),
+            None => LoopState::Recovering,
+            Some((at, stats)) if at.elapsed() >= STUCK => LoopState::Stuck(at.elapsed(), Box::new(stats)),
+            Some((_, stats)) if self.is_vacant.load(Ordering::Relaxed) => LoopState::Vacant(Box::new(stats)),
+            Some((_, stats)) => LoopState::Running(Box::new(stats)),
         }
     }
 }
 
 /// The state of a node's event loop.
-enum Look {
+enum LoopState {
     /// The loop has not started: the node is replaying its WAL.
-    Recovers,
-    Turns(Box<NodeStats>),
+    Recovering,
+    Running(Box<NodeStats>),
     /// The loop runs, and the node's member slot is empty.
     Vacant(Box<NodeStats>),
     /// The loop has stalled for this long, since it published these statistics.
     Stuck(Duration, Box<NodeStats>),
 }
 
-impl Look {
-    fn troubles(&self) -> Vec<HealthProblem> {
+impl LoopState {
+    fn problems(&self) -> Vec<HealthProblem> {
         match self {
-            Look::Recovers => Vec::new(),
-            Look::Turns(stats) | Look::Vacant(stats) => stats.health_problems(),
+            LoopState::Recovering => Vec::new(),
+            LoopState::Running(stats) | LoopState::Vacant(stats) => stats.health_problems(),
             // Keep the last problems: none is known to be resolved.
-            Look::Stuck(_, stats) => {
+            LoopState::Stuck(_, stats) => {
                 let stuck = HealthProblem { with: "the loop".into(), text: self.live().unwrap_err().0 };
                 [stats.health_problems(), vec![stuck]].concat()
             }
@@ -96,8 +96,8 @@ impl Look {
     /// Fails if the node should be killed.
     fn live(&self) -> Result<(), NotReady> {
         match self {
-            Look::Recovers | Look::Turns(_) | Look::Vacant(_) => Ok(()),
-            Look::Stuck(since, _) => {
+            LoopState::Recovering | LoopState::Running(_) | LoopState::Vacant(_) => Ok(()),
+            LoopState::Stuck(since, _) => {
                 let time = time(since.as_millis() as u64);
                 Err(NotReady(format!("the node has stalled for {time}: kill it, and start it again")))
             }
@@ -108,7 +108,7 @@ impl Look {
     fn ready(&self) -> Result<(), NotReady> {
         self.live()?;
         match self {
-            Look::Turns(stats) | Look::Vacant(stats) => stats.serves(),
+            LoopState::Running(stats) | LoopState::Vacant(stats) => stats.serves(),
             _ => Err(NotReady("it is recovering from its WAL".into())),
         }
     }
@@ -125,12 +125,12 @@ pub(crate) fn start(address: Option<SocketAddr>) -> io::Result<Arc<Board>> {
             runtime.spawn(http::serve(address, seen.clone()));
         }
         runtime.block_on(async {
-            let mut told = Told::default();
+            let mut problem_log = ProblemLog::default();
             loop {
-                tokio::time::sleep(LOOK).await;
-                let troubles = seen.look().troubles();
-                let (lasting, over) = told.look(&troubles);
-                lasting.iter().for_each(|trouble| tracing::warn!("{}", trouble.text));
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                let problems = seen.loop_state().problems();
+                let (lasting, over) = problem_log.update(&problems);
+                lasting.iter().for_each(|problem| tracing::warn!("{}", problem.text));
                 over.iter().for_each(|with| tracing::info!("healthy again: {with}"));
             }
         })
@@ -140,21 +140,21 @@ pub(crate) fn start(address: Option<SocketAddr>) -> io::Result<Arc<Board>> {
 
 /// Tracks problems, so that each is logged once when it persists and once when it ends.
 #[derive(Default)]
-struct Told(BTreeMap<String, u32>);
+struct ProblemLog(BTreeMap<String, u32>);
 
-impl Told {
+impl ProblemLog {
     /// Returns the problems that have just become persistent, and the subjects of those that have ended.
-    fn look<'t>(&mut self, troubles: &'t [HealthProblem]) -> (Vec<&'t HealthProblem>, Vec<String>) {
+    fn update<'t>(&mut self, problems: &'t [HealthProblem]) -> (Vec<&'t HealthProblem>, Vec<String>) {
         let (mut lasting, mut over) = (Vec::new(), Vec::new());
-        for trouble in troubles {
-            let seen = self.0.entry(trouble.with.clone()).or_default();
+        for problem in problems {
+            let seen = self.0.entry(problem.with.clone()).or_default();
             *seen = (*seen + 1).min(LASTS + 1);
             if *seen == LASTS {
-                lasting.push(trouble);
+                lasting.push(problem);
             }
         }
         self.0.retain(|with, seen| {
-            let lasts = troubles.iter().any(|trouble| trouble.with == *with);
+            let lasts = problems.iter().any(|problem| problem.with == *with);
             if !lasts && *seen >= LASTS {
                 over.push(with.clone());
             }
@@ -170,19 +170,19 @@ mod tests {
 
     #[test]
     fn a_problem_is_logged_when_it_persists_and_when_it_ends() {
-        let mut told = Told::default();
-        let trouble = [HealthProblem { with: "the disk".into(), text: "hangs".into() }];
-        let mut looks = |troubles: &[HealthProblem], times: u32| {
-            let mut said = Vec::new();
+        let mut problem_log = ProblemLog::default();
+        let problem = [HealthProblem { with: "the disk".into(), text: "hangs".into() }];
+        let mut looks = |problems: &[HealthProblem], times: u32| {
+            let mut logged = Vec::new();
             for _ in 0..times {
-                let (lasting, over) = told.look(troubles);
-                said.extend(lasting.iter().map(|trouble| trouble.text.clone()));
-                said.extend(over.iter().map(|with| format!("over: {with}")));
+                let (lasting, over) = problem_log.update(problems);
+                logged.extend(lasting.iter().map(|problem| problem.text.clone()));
+                logged.extend(over.iter().map(|with| format!("over: {with}")));
             }
-            said
+            logged
         };
-        assert!(looks(&trouble, LASTS - 1).is_empty() && looks(&[], 3).is_empty(), "it was short");
-        assert_eq!(looks(&trouble, 3 * LASTS), ["hangs"]);
+        assert!(looks(&problem, LASTS - 1).is_empty() && looks(&[], 3).is_empty(), "it was short");
+        assert_eq!(looks(&problem, 3 * LASTS), ["hangs"]);
         assert_eq!(looks(&[], 3), ["over: the disk"]);
     }
 }

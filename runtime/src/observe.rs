@@ -19,7 +19,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct DurableEvent<'a> {
     /// The node that emitted it.
-    pub seat: NodePosition,
+    pub position: NodePosition,
     /// The event's name.
     pub name: &'a str,
     /// The encoded columns, concatenated.
@@ -39,7 +39,7 @@ impl DurableEvent<'_> {
 /// the node.
 pub trait Observer: Send {
     /// Receives one row.
-    fn told(&mut self, row: &DurableEvent<'_>) -> io::Result<()>;
+    fn on_event(&mut self, row: &DurableEvent<'_>) -> io::Result<()>;
     /// Called at the end of a round. When it returns, the node may forget all rows delivered so far.
     fn settle(&mut self) -> io::Result<()> {
         Ok(())
@@ -47,37 +47,42 @@ pub trait Observer: Send {
 }
 
 impl<F: FnMut(&DurableEvent<'_>) + Send> Observer for F {
-    fn told(&mut self, row: &DurableEvent<'_>) -> io::Result<()> {
+    fn on_event(&mut self, row: &DurableEvent<'_>) -> io::Result<()> {
         self(row);
         Ok(())
     }
 }
 
 /// An observer with what is needed to name and decode rows.
-pub(crate) struct Telling {
+pub(crate) struct Subscription {
     observer: Box<dyn Observer>,
-    seat: NodePosition,
+    position: NodePosition,
     events: BTreeMap<u64, (&'static str, Schema)>,
 }
 
-impl Telling {
-    pub fn new(protocol: &dyn Protocol, seat: NodePosition, observer: Box<dyn Observer>) -> Telling {
-        let of_role = protocol.events().into_iter().filter(|event| event.role == seat.role);
+impl Subscription {
+    pub fn new(protocol: &dyn Protocol, position: NodePosition, observer: Box<dyn Observer>) -> Subscription {
+        let of_role = protocol.events().into_iter().filter(|event| event.role == position.role);
         let events = of_role.map(|event| {
             let columns = event.columns.into_iter().map(|(_, schema)| schema).collect();
             (u64::from(event.tag), (event.name, Schema::Tuple(columns)))
         });
-        Telling { observer, seat, events: events.collect() }
+        Subscription { observer, position, events: events.collect() }
     }
 
-    pub fn tell(&mut self, batch: &Batch) -> io::Result<()> {
+    pub fn deliver_events(&mut self, batch: &Batch) -> io::Result<()> {
         let mut start = 0;
         for &end in &batch.ends {
             let mut row = Reader::new(&batch.bytes[start..end as usize]);
             start = end as usize;
             let tag = row.varint().map_err(|error| io::Error::other(error.to_string()))?;
             let (name, schema) = self.events.get(&tag).expect("a node tells only events of its role");
-            self.observer.told(&DurableEvent { seat: self.seat, name, columns: row.rest(), schema })?;
+            self.observer.on_event(&DurableEvent {
+                position: self.position,
+                name,
+                columns: row.rest(),
+                schema,
+            })?;
         }
         self.observer.settle()
     }
@@ -105,7 +110,7 @@ impl EventFile {
 }
 
 impl Observer for EventFile {
-    fn told(&mut self, row: &DurableEvent<'_>) -> io::Result<()> {
+    fn on_event(&mut self, row: &DurableEvent<'_>) -> io::Result<()> {
         let value = row.decode().map_err(|error| io::Error::other(error.to_string()))?;
         self.lines.push_str(row.name);
         self.lines.push_str(&row.schema.print(&value, &self.roles));

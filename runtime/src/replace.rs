@@ -26,7 +26,7 @@ pub enum ReplaceError {
         /// The node's name.
         node: String,
         /// Its data directory, if it has one. The directory counts the node's starts.
-        folder: Option<PathBuf>,
+        node_dir: Option<PathBuf>,
     },
     /// The node's state is in the log service, so losing a machine does not lose it.
     InLog {
@@ -40,11 +40,11 @@ pub enum ReplaceError {
 impl fmt::Display for ReplaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ReplaceError::Nothing { node, folder } => {
+            ReplaceError::Nothing { node, node_dir } => {
                 write!(f, "{node} has no durable state, so it needs no replacement: just start it")?;
                 let help = "if its data directory is damaged or rejected, remove this directory first, while \
                      the other nodes keep running";
-                folder.iter().try_for_each(|folder| write!(f, "\n  help: {help}: {}", folder.display()))
+                node_dir.iter().try_for_each(|node_dir| write!(f, "\n  help: {help}: {}", node_dir.display()))
             }
             ReplaceError::InLog { node } => {
                 write!(
@@ -70,23 +70,23 @@ impl From<DiskError> for ReplaceError {
 pub const BRIEF_START: Duration = Duration::from_secs(3);
 
 /// Whether a node's data directory has state that the node could still use, and that [`replace`] would discard.
-pub fn has_state(deployment: &Deployment, seat: NodePosition) -> bool {
-    let folder = deployment.node_dir(seat);
-    let filled = || storage::open_disk(&folder).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
-    folder.is_dir() && !folder.join(SUPERSEDED).exists() && filled()
+pub fn has_state(deployment: &Deployment, position: NodePosition) -> bool {
+    let node_dir = deployment.node_dir(position);
+    let filled = || storage::open_disk(&node_dir).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
+    node_dir.is_dir() && !node_dir.join(SUPERSEDED).exists() && filled()
 }
 
 /// Fails unless the node has durable state on a local disk.
 pub fn has_disk(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
 ) -> Result<(), ReplaceError> {
-    let node = deployment.seat_name(seat);
-    if deployment.durability == Durability::Off || !store::may_lose(protocol, deployment, seat) {
+    let node = deployment.node_name(position);
+    if deployment.durability == Durability::Off || !store::may_lose(protocol, deployment, position) {
         return Err(ReplaceError::Nothing {
             node,
-            folder: Some(deployment.node_dir(seat)).filter(|folder| folder.is_dir()),
+            node_dir: Some(deployment.node_dir(position)).filter(|node_dir| node_dir.is_dir()),
         });
     }
     match deployment.storage {
@@ -102,7 +102,7 @@ pub fn replaced_together(
     node: NodeIndex,
 ) -> Vec<NodeIndex> {
     let layout = deployment.layout();
-    let policy = layout.seat(node).map(|seat| GroupPolicy::of(protocol, &layout, seat.role));
+    let policy = layout.position(node).map(|position| GroupPolicy::of(protocol, &layout, position.role));
     match policy.is_some_and(|policy| policy.is_replaced_alone()) {
         true => vec![node],
         false => fate_of(&protocol.role_infos(), &layout, node),
@@ -114,15 +114,16 @@ pub fn replaced_together(
 pub fn durable_members(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
 ) -> (Vec<NodePosition>, Vec<NodePosition>) {
     let (layout, addresses) = (deployment.layout(), deployment.addresses());
-    let host = |seat: NodePosition| addresses.as_ref().map(|all| all[layout.index(seat).0 as usize].ip());
-    let group = replaced_together(protocol, deployment, layout.index(seat));
-    let members = group.into_iter().filter_map(|node| layout.seat(node));
+    let host =
+        |position: NodePosition| addresses.as_ref().map(|all| all[layout.index(position).0 as usize].ip());
+    let group = replaced_together(protocol, deployment, layout.index(position));
+    let members = group.into_iter().filter_map(|node| layout.position(node));
     members
         .filter(|member| store::may_lose(protocol, deployment, *member))
-        .partition(|member| host(*member) == host(seat) || deployment.node_dir(*member).is_dir())
+        .partition(|member| host(*member) == host(position) || deployment.node_dir(*member).is_dir())
 }
 
 /// Prepares a node, and the local nodes that are [replaced together](replaced_together) with it, to restart with empty
@@ -133,12 +134,12 @@ pub fn durable_members(
 pub fn replace(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
 ) -> Result<Option<PathBuf>, ReplaceError> {
-    has_disk(protocol, deployment, seat)?;
-    let (seats, _) = durable_members(protocol, deployment, seat);
+    has_disk(protocol, deployment, position)?;
+    let (positions, _) = durable_members(protocol, deployment, position);
     let is_in_group =
-        fate_of(&protocol.role_infos(), &deployment.layout(), deployment.layout().index(seat)).len() > 1;
+        fate_of(&protocol.role_infos(), &deployment.layout(), deployment.layout().index(position)).len() > 1;
     // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &NodePosition| loop {
@@ -149,11 +150,11 @@ pub fn replace(
             disk => return disk,
         }
     };
-    let disks: Vec<_> = seats.iter().map(lock).collect::<Result<_, _>>()?;
+    let disks: Vec<_> = positions.iter().map(lock).collect::<Result<_, _>>()?;
     let mut kept = None;
-    for (one, disk) in seats.into_iter().zip(disks) {
+    for (one, disk) in positions.into_iter().zip(disks) {
         let aside = start_empty(protocol, deployment, one, disk)?;
-        if one == seat {
+        if one == position {
             kept = aside;
         }
     }
@@ -165,20 +166,20 @@ pub fn replace(
 fn start_empty(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     mut disk: Box<dyn Disk>,
 ) -> Result<Option<PathBuf>, ReplaceError> {
-    let node = deployment.seat_name(seat);
+    let node = deployment.node_name(position);
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);
-    let folder = deployment.node_dir(seat);
-    let own = |error| StoreError::Data(folder.clone(), error);
+    let node_dir = deployment.node_dir(position);
+    let own = |error| StoreError::Data(node_dir.clone(), error);
     let begun = Nodes::of(&deployment.data_dir).map_err(data)?;
     let last = incarnation(&mut disk).max(begun.later(&node));
     let mut files = disk.list()?;
     files.retain(|name| name != LOCK);
-    let mut places = (1..).map(|n| folder.join(format!("lost-{n}")));
+    let mut places = (1..).map(|n| node_dir.join(format!("lost-{n}")));
     let aside = places.find(|place| !place.exists()).expect("numbers do not end");
-    let empty = is_new(&mut disk)? && !folder.join(SUPERSEDED).exists();
+    let empty = is_new(&mut disk)? && !node_dir.join(SUPERSEDED).exists();
     let moved = |from: &Path, to: &Path| {
         let mut there = files.iter().filter(|name| from.join(name).exists());
         there.try_for_each(|name| rename(from.join(name), to.join(name)))
@@ -188,15 +189,15 @@ fn start_empty(
     }
     let mut begin = || -> Result<(), ReplaceError> {
         if !empty {
-            moved(&folder, &aside).and_then(|()| storage::sync_directories(&aside)).map_err(own)?;
+            moved(&node_dir, &aside).and_then(|()| storage::sync_directories(&aside)).map_err(own)?;
         }
         store::draw_origin(&mut disk, &deployment.data_dir, &node)?;
-        Ok(claim(&mut disk, &store::identity(protocol, deployment, seat), last, true)?)
+        Ok(claim(&mut disk, &store::identity(protocol, deployment, position), last, true)?)
     };
     if let Err(error) = begin() {
         // For example, the disk is full. Restore the files: the state may be intact, and usable once there is space.
         if !empty {
-            moved(&aside, &folder).and_then(|()| remove_dir(&aside)).map_err(own)?;
+            moved(&aside, &node_dir).and_then(|()| remove_dir(&aside)).map_err(own)?;
         }
         return Err(error);
     }

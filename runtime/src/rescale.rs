@@ -105,10 +105,11 @@ pub fn rescale_roles(
     let converted = rescaling.run(&Stopped, &|| Ok(()))?.unwrap_or_default();
     let rescaled = |&(role, partitions): &(&str, u32)| {
         let number = after.roles.iter().position(|known| known.name == role).expect("checked above");
-        let nodes = Vec::from_iter(plan::positions(&after).filter(|seat| usize::from(seat.role) == number));
+        let nodes =
+            Vec::from_iter(plan::positions(&after).filter(|position| usize::from(position.role) == number));
         let counts = |table: &str| {
-            let rows = |seat| converted.rows.get(&after.seat_name(seat))?.get(table).copied();
-            nodes.iter().map(|&seat| rows(seat).unwrap_or(0)).collect()
+            let rows = |position| converted.rows.get(&after.node_name(position))?.get(table).copied();
+            nodes.iter().map(|&position| rows(position).unwrap_or(0)).collect()
         };
         let tables = relations::data_tables(protocol, number as u16);
         Rescaled {

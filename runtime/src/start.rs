@@ -4,7 +4,7 @@ use crate::calls::{self, Calling};
 use crate::deploy::names::Names;
 use crate::deploy::{Deployment, Durability, Syncs, directory};
 use crate::driver::{Driver, Exit, Remote, Setting};
-use crate::observe::{EventFile, Observer, Telling};
+use crate::observe::{EventFile, Observer, Subscription};
 use crate::store::{self, Sampler, Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
@@ -149,10 +149,10 @@ fn bind_free(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// A node's listen address: the one in the deployment, or else any free loopback port.
-pub(crate) fn address_of(deployment: &Deployment, layout: &Layout, seat: NodePosition) -> SocketAddr {
-    let role = &deployment.roles[usize::from(seat.role)];
-    let first = layout.first(seat.role);
-    let at = (layout.index(seat).0 - first) as usize;
+pub(crate) fn address_of(deployment: &Deployment, layout: &Layout, position: NodePosition) -> SocketAddr {
+    let role = &deployment.roles[usize::from(position.role)];
+    let first = layout.first(position.role);
+    let at = (layout.index(position).0 - first) as usize;
     role.addresses.get(at).copied().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)))
 }
 
@@ -178,7 +178,7 @@ pub(crate) fn security(deployment: &Deployment, node: NodeIndex) -> Result<Secur
 pub(crate) fn driver(
     protocol: &Arc<dyn Protocol>,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     listener: TcpListener,
     mut addresses: Vec<SocketAddr>,
     incarnation: u64,
@@ -187,35 +187,36 @@ pub(crate) fn driver(
 ) -> Result<Driver, StartError> {
     // From here on, untrusted input can choose table keys, so seed the hashes with a secret.
     anabranch_core::store::seed_hashes(RandomState::new().hash_one(0));
-    let (layout, name) = (deployment.layout(), deployment.seat_name(seat));
-    let security = security(deployment, layout.index(seat))?;
-    let (hosts, own) = (Names::of(deployment), &mut addresses[layout.index(seat).0 as usize]);
+    let (layout, name) = (deployment.layout(), deployment.node_name(position));
+    let security = security(deployment, layout.index(position))?;
+    let (hosts, own) = (Names::of(deployment), &mut addresses[layout.index(position).0 as usize]);
     // A supervisor may have read the file while the node's name did not resolve, or had another address.
     *own = hosts.locate(*own).unwrap_or(*own);
     let guests = room_for_clients(&name, addresses.len())?;
     let failed = |error| StartError::Store { node: name.clone(), error };
     // The WAL thread starts before the event loop that it wakes exists.
     let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
-    let mut untold = Directory::default();
+    let mut unannounced = Directory::default();
     let mut opened = match deployment.durability {
         Durability::Off => {
-            let folder = deployment.node_dir(seat);
-            if folder.join("node").exists() {
+            let node_dir = deployment.node_dir(position);
+            if node_dir.join("node").exists() {
                 tracing::warn!(
                     node = %name,
-                    "starts with empty state, because `durability` is off: its data in {} is neither read nor changed", folder.display()
+                    "starts with empty state, because `durability` is off: its data in {} is neither read nor changed", node_dir.display()
                 );
             }
             None
         }
         Durability::GroupCommit | Durability::Speculative => {
-            let is_here = || store::check_place(deployment, seat, addresses[layout.index(seat).0 as usize]);
+            let is_here =
+                || store::check_place(deployment, position, addresses[layout.index(position).0 as usize]);
             is_here().map_err(failed)?;
             let to_wake = loop_to_wake.clone();
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
-            let store = Store::open(protocol.as_ref(), deployment, seat, wake).map_err(failed)?;
+            let store = Store::open(protocol.as_ref(), deployment, position, wake).map_err(failed)?;
             // Check again: this process may have stalled while the node was moved.
-            untold = is_here().map_err(failed)?;
+            unannounced = is_here().map_err(failed)?;
             Some(store)
         }
     };
@@ -223,7 +224,7 @@ pub(crate) fn driver(
     let salt = RandomState::new().hash_one(&name);
     let setup = Setup {
         layout: layout.clone(),
-        seat,
+        position,
         params: deployment.params.clone(),
         incarnation,
         replaced: opened.as_ref().is_some_and(Store::replaced),
@@ -232,12 +233,14 @@ pub(crate) fn driver(
     let mut node = protocol.node(setup);
     // Half of the counter's 40 bits' range stays free.
     node.skip_ids(salt >> 25);
-    let own = deployment.speculates(protocol.as_ref())[layout.index(seat).0 as usize];
+    let own = deployment.speculates(protocol.as_ref())[layout.index(position).0 as usize];
     if !own {
         node.record_histories();
     }
     let (speculates, sampler) = match &mut opened {
-        Some(store) => recover(protocol.as_ref(), deployment, seat, store, node.as_mut()).map_err(failed)?,
+        Some(store) => {
+            recover(protocol.as_ref(), deployment, position, store, node.as_mut()).map_err(failed)?
+        }
         None => Default::default(),
     };
     if opened.is_none() {
@@ -246,12 +249,12 @@ pub(crate) fn driver(
     node.begin();
     protocol.functions().inspect(|functions| functions.recovered(&*node));
     let observer = match (observer, &deployment.events_dir) {
-        (None, Some(folder)) => Some(event_file(protocol.as_ref(), folder, &name, opened.as_mut())?),
+        (None, Some(node_dir)) => Some(event_file(protocol.as_ref(), node_dir, &name, opened.as_mut())?),
         (observer, _) => observer,
     };
     let names = deployment.node_names().into();
     let boot = crate::transport::fresh_boot();
-    let mut config = Config::new(protocol.as_ref(), &layout, seat, names, incarnation, boot);
+    let mut config = Config::new(protocol.as_ref(), &layout, position, names, incarnation, boot);
     (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, guests);
     config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
@@ -262,12 +265,12 @@ pub(crate) fn driver(
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
         config.has_diverged = store.has_diverged();
-        config.stateless = Catalog::of(protocol.as_ref(), seat.role).is_empty();
+        config.stateless = Catalog::of(protocol.as_ref(), position.role).is_empty();
     }
     config.directory = deployment.directory()?;
-    config.directory.merge(&untold);
+    config.directory.merge(&unannounced);
     directory::move_to(&config.directory, &mut addresses);
-    if config.directory.is_absent(layout.index(seat).0) {
+    if config.directory.is_absent(layout.index(position).0) {
         tracing::info!(node = %name, "waiting to be added with `anabranch member add`");
     }
     let traces = match &deployment.traces {
@@ -275,27 +278,27 @@ pub(crate) fn driver(
         None => None,
     };
     if let Some(store) = &mut opened {
-        store.keep_program(&store::Program::of(protocol.as_ref(), seat.role)).map_err(failed)?;
+        store.keep_program(&store::Program::of(protocol.as_ref(), position.role)).map_err(failed)?;
         store.mark_in_use().map_err(failed)?;
         store.keep_numbers(own).map_err(failed)?;
     }
     let setting = Setting {
         protocol: protocol.clone(),
-        seat,
+        position,
         layout: layout.clone(),
         addresses,
         names: hosts,
-        drain: crate::rescale::drain::Drain::new(protocol.as_ref(), deployment, seat),
-        directory: deployment.directory_file(seat),
+        drain: crate::rescale::drain::Drain::new(protocol.as_ref(), deployment, position),
+        directory: deployment.directory_file(position),
         security,
         shares_process,
         store: opened,
         sampler,
-        calling: Calling::start(protocol, seat, deployment.id(), &name, {
+        calling: Calling::start(protocol, position, deployment.id(), &name, {
             let to_wake = loop_to_wake.clone();
             move || to_wake.get().into_iter().for_each(Remote::wake)
         })?,
-        telling: observer.map(|observer| Telling::new(protocol.as_ref(), seat, observer)),
+        subscription: observer.map(|observer| Subscription::new(protocol.as_ref(), position, observer)),
         traces,
     };
     let driver = Driver::new(config, setting, node, listener).map_err(|exit| match exit {
@@ -310,11 +313,11 @@ pub(crate) fn driver(
 /// Opens the file that receives a node's durable events.
 fn event_file(
     protocol: &dyn Protocol,
-    folder: &std::path::Path,
+    node_dir: &std::path::Path,
     node: &str,
     store: Option<&mut Store>,
 ) -> Result<Box<dyn Observer>, StartError> {
-    let events = EventFile::open(&folder.join(format!("{node}.events")), protocol)?;
+    let events = EventFile::open(&node_dir.join(format!("{node}.events")), protocol)?;
     if let (Some(store), Some(file)) = (store, events.unsynced()) {
         store.sync_before_snapshots(file);
     }
@@ -325,15 +328,15 @@ fn event_file(
 fn recover(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     store: &mut Store,
     node: &mut dyn Node,
 ) -> Result<(Option<SpeculationConfig>, Sampler), StoreError> {
     let (layout, nodes) = (deployment.layout(), deployment.speculates(protocol));
-    let own = nodes[layout.index(seat).0 as usize];
-    let recovered = store.recover(protocol, seat, node, own)?;
-    let partitions = layout.roles[usize::from(seat.role)].partitions;
-    let sampler = store.check_routing(protocol, seat, partitions, node)?;
+    let own = nodes[layout.index(position).0 as usize];
+    let recovered = store.recover(protocol, position, node, own)?;
+    let partitions = layout.roles[usize::from(position.role)].partitions;
+    let sampler = store.check_routing(protocol, position, partitions, node)?;
     // Fail if a record depends on a node that no longer speculates, since that node cannot confirm it.
     let records = recovered.iter().flat_map(|(past, _)| &past.records);
     if records.flat_map(|(_, on)| on.iter()).any(|point| nodes.get(point.node as usize) == Some(&false)) {

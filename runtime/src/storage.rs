@@ -80,10 +80,10 @@ pub struct Wal {
     /// A snapshot that waits until its record is durable.
     due: Option<(u64, u64, Image)>,
     /// See [`Wal::sync_before_snapshots`].
-    told: Option<Arc<File>>,
-    stable: u64,
+    event_file: Option<Arc<File>>,
+    durable: u64,
     /// Records up to this one are written as soon as the disk is free.
-    wanted: u64,
+    requested: u64,
     failed: Option<LogError>,
     since_snapshot: u64,
     snapshot_bytes: u64,
@@ -98,13 +98,13 @@ enum Job {
         record: u64,
         tick: u64,
         image: Image,
-        told: Option<Arc<File>>,
+        event_file: Option<Arc<File>>,
     },
     /// From the snapshot thread: the snapshot's length, if it was written.
     Written(Snapshot, Result<u64, DiskError>),
     /// From the snapshot thread: the fsync of the event file failed. A retry would succeed without the lost events, so
     /// the node exits, and delivers them again after its restart.
-    Untold(DiskError),
+    EventsUnsynced(DiskError),
     Note {
         name: &'static str,
         text: String,
@@ -119,7 +119,7 @@ pub enum End {
     Abrupt,
     /// Records on disk that the WAL is complete.
     Orderly,
-    /// Like `Orderly`, and the arbiter has acknowledged all valid records, up to this one.
+    /// Like `Orderly`, and the fencing coordinator has acknowledged all valid records, up to this one.
     Settled(u64),
     /// Discards all records after this one.
     At(u64),
@@ -129,7 +129,7 @@ pub enum End {
 type Image = Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>;
 
 enum News {
-    Group { batch: Batch, stable: Result<u64, LogError>, took: Duration },
+    Group { batch: Batch, durable: Result<u64, LogError>, took: Duration },
     Snapshot(Result<u64, DiskError>),
     Failed(LogError),
     Closed(Result<(), LogError>),
@@ -145,7 +145,7 @@ impl Wal {
         waker: Waker,
     ) -> Result<(Recovered, Wal), OpenError> {
         let (recovered, log) = Log::open_from(disk, identity, options.log, options.incarnation)?;
-        let (batch, stable) = (log.batch(), log.stable());
+        let (batch, durable) = (log.batch(), log.durable());
         let restored: usize = recovered.records.iter().map(|(_, body)| body.len() + 32).sum();
         let ((jobs, queue), (report, news)) = (channel(), channel());
         let server = Server { log, jobs: jobs.clone(), report, waker, snapshot: None, delay: options.delay };
@@ -160,9 +160,9 @@ impl Wal {
             in_flight: None,
             snapshotting: false,
             due: None,
-            told: None,
-            stable,
-            wanted: stable,
+            event_file: None,
+            durable,
+            requested: durable,
             failed: None,
             since_snapshot: restored as u64,
             snapshot_bytes: if options.snapshot_bytes == 0 { SNAPSHOT_BYTES } else { options.snapshot_bytes },
@@ -177,7 +177,7 @@ impl Wal {
     /// durable.
     pub fn append(&mut self, tick: u64, body: &mut Vec<u8>) -> u64 {
         let before = self.batch.bytes().len();
-        let record = self.batch.push(tick, body, self.stable);
+        let record = self.batch.push(tick, body, self.durable);
         let bytes = (self.batch.bytes().len() - before) as u64;
         self.stats.records += 1;
         self.stats.bytes += bytes;
@@ -207,7 +207,7 @@ impl Wal {
     /// Starts writing the appended records. If the disk is busy, [`Wal::poll`] starts the write once it is free.
     /// Records that are appended later may join that write, or else need another call.
     pub fn sync(&mut self) {
-        self.wanted = self.last();
+        self.requested = self.last();
         self.begin_group();
     }
 
@@ -217,7 +217,7 @@ impl Wal {
     }
 
     fn begin_group(&mut self) {
-        if self.failed.is_some() || self.in_flight.is_some() || self.wanted <= self.stable {
+        if self.failed.is_some() || self.in_flight.is_some() || self.requested <= self.durable {
             return;
         }
         let batch = self.batch.take(self.spare.take());
@@ -234,11 +234,11 @@ impl Wal {
 
     fn hear(&mut self, news: News) {
         match news {
-            News::Group { batch, stable, took } => {
+            News::Group { batch, durable, took } => {
                 self.stats.busy += took;
                 (self.in_flight, self.spare) = (None, Some(batch));
-                match stable {
-                    Ok(stable) => self.stable = stable,
+                match durable {
+                    Ok(durable) => self.durable = durable,
                     Err(error) => self.failed = Some(error),
                 }
                 self.begin_group();
@@ -268,7 +268,7 @@ impl Wal {
         }
         match &self.failed {
             Some(error) => Err(error.clone()),
-            None => Ok(self.stable),
+            None => Ok(self.durable),
         }
     }
 
@@ -303,10 +303,10 @@ impl Wal {
         self.no_snapshot.as_ref()
     }
 
-    /// Makes each snapshot fsync the event file `told` before it replaces any records. The WAL fails if that fsync
+    /// Makes each snapshot fsync `event_file` before it replaces any records. The WAL fails if that fsync
     /// fails.
-    pub(crate) fn sync_before_snapshots(&mut self, told: Arc<File>) {
-        self.told = Some(told);
+    pub(crate) fn sync_before_snapshots(&mut self, event_file: Arc<File>) {
+        self.event_file = Some(event_file);
     }
 
     /// Makes a snapshot due.
@@ -327,8 +327,8 @@ impl Wal {
     }
 
     fn begin_snapshot(&mut self) {
-        if let Some((record, tick, image)) = self.due.take_if(|(record, ..)| *record <= self.stable) {
-            self.give(Job::Snapshot { record, tick, image, told: self.told.clone() });
+        if let Some((record, tick, image)) = self.due.take_if(|(record, ..)| *record <= self.durable) {
+            self.give(Job::Snapshot { record, tick, image, event_file: self.event_file.clone() });
         }
     }
 
@@ -389,21 +389,21 @@ impl Server {
             // This thread holds a sender, so the only possible error is a timeout.
             let Ok(job) = queue.recv_timeout(CHECK) else {
                 if let Err(error) = self.log.check() {
-                    self.tell(News::Failed(error));
+                    self.report_news(News::Failed(error));
                 }
                 continue;
             };
             match job {
                 Job::Group(batch) => {
                     let (begun, segment) = (Instant::now(), self.log.first());
-                    let stable = self.log.commit(&batch);
+                    let durable = self.log.commit(&batch);
                     if !self.delay.is_zero() {
                         std::thread::sleep(self.delay);
                     }
                     if crate::slow::is_slowed() {
                         std::thread::sleep(crate::slow::delay(begun.elapsed()));
                     }
-                    self.tell(News::Group { batch, stable, took: begun.elapsed() });
+                    self.report_news(News::Group { batch, durable, took: begun.elapsed() });
                     // Mark after reporting, since no output waits for the mark.
                     self.log.mark();
                     if self.log.first() != segment || begun >= renewed + in_use::RENEWAL {
@@ -414,12 +414,12 @@ impl Server {
                         }
                     }
                 }
-                Job::Snapshot { record, tick, image, told } => {
+                Job::Snapshot { record, tick, image, event_file } => {
                     let snapshot = self.log.begin_snapshot(record, tick);
                     let started = self
                         .log
                         .beside()
-                        .and_then(|disk| write_beside(disk, snapshot, image, told, self.jobs.clone()));
+                        .and_then(|disk| write_beside(disk, snapshot, image, event_file, self.jobs.clone()));
                     match started {
                         Ok(thread) => self.snapshot = Some(thread),
                         Err(error) => self.written(Err(error)),
@@ -431,7 +431,7 @@ impl Server {
                     }
                     self.written(written);
                 }
-                Job::Untold(error) => self.tell(News::Failed(error.into())),
+                Job::EventsUnsynced(error) => self.report_news(News::Failed(error.into())),
                 Job::Note { name, text } => {
                     if let Err(error) =
                         self.log.beside().and_then(|mut disk| write_note(&mut disk, name, &text))
@@ -470,10 +470,10 @@ impl Server {
         if let Err(error) = &written {
             tracing::warn!("the snapshot failed, so the WAL keeps growing: {error}");
         }
-        self.tell(News::Snapshot(written));
+        self.report_news(News::Snapshot(written));
     }
 
-    fn tell(&self, news: News) {
+    fn report_news(&self, news: News) {
         if self.report.send(news).is_ok() {
             (self.waker)();
         }
@@ -484,16 +484,16 @@ fn write_beside(
     mut disk: Box<dyn Disk>,
     snapshot: Snapshot,
     image: Image,
-    told: Option<Arc<File>>,
+    event_file: Option<Arc<File>>,
     jobs: Sender<Job>,
 ) -> Result<JoinHandle<()>, DiskError> {
     let write = move || {
-        let done = match told.map_or(Ok(()), |file| sync_linked(&file)) {
+        let done = match event_file.map_or(Ok(()), |file| sync_linked(&file)) {
             Ok(()) => {
                 let written = snapshot.write(&mut disk, image);
                 Job::Written(snapshot, written)
             }
-            Err(error) => Job::Untold(fs::fault("sync its file in", "events_dir", &error)),
+            Err(error) => Job::EventsUnsynced(fs::fault("sync its file in", "events_dir", &error)),
         };
         // The handle holds the directory's lock.
         drop(disk);
@@ -587,12 +587,12 @@ pub(crate) fn unsummed(file: &str) -> Option<&str> {
 }
 
 /// Opens a directory as a [`Disk`], and creates it if necessary.
-pub(crate) fn open_disk(folder: &Path) -> Result<Box<dyn Disk>, DiskError> {
+pub(crate) fn open_disk(dir: &Path) -> Result<Box<dyn Disk>, DiskError> {
     #[cfg(test)]
-    if let Some(disk) = simulated::disk(folder) {
+    if let Some(disk) = simulated::disk(dir) {
         return Ok(disk);
     }
-    Ok(Box::new(FsDisk::open(folder)?))
+    Ok(Box::new(FsDisk::open(dir)?))
 }
 
 /// Opens a node's data directory in the log service. The arguments are the service's deployment file, the log's name,
@@ -612,7 +612,7 @@ pub fn provide_logs(open: OpenInLog) {
 pub const DISKS: &str = "disks/";
 
 /// Opens a data directory in the log service as a [`Disk`].
-pub(crate) fn open_in_log(logs: &Path, name: &str, folder: &Path) -> Result<Box<dyn Disk>, DiskError> {
+pub(crate) fn open_in_log(logs: &Path, name: &str, dir: &Path) -> Result<Box<dyn Disk>, DiskError> {
     let name = &format!("{DISKS}{name}");
     let open = IN_LOGS.get().ok_or_else(|| DiskError {
         op: "open",
@@ -623,7 +623,7 @@ pub(crate) fn open_in_log(logs: &Path, name: &str, folder: &Path) -> Result<Box<
                 .into(),
         ),
     })?;
-    open(logs, name, FsDisk::open(folder)?)
+    open(logs, name, FsDisk::open(dir)?)
 }
 
 #[cfg(test)]

@@ -62,10 +62,10 @@ pub(crate) struct Store {
     rounds: u64,
     node: String,
     /// An open handle to the data directory, for writing [`SUPERSEDED`]: by then the path may name another directory.
-    folder: Box<dyn Disk>,
+    node_dir: Box<dyn Disk>,
     data_dir: PathBuf,
     contested: bool,
-    /// Whether an arbiter may still discard records of the last incarnation.
+    /// Whether a fencing coordinator may still discard records of the last incarnation.
     unsettled: bool,
     /// Whether nodes were numbered differently when this node last speculated.
     renumbered: bool,
@@ -83,34 +83,39 @@ impl Store {
     pub fn open(
         protocol: &dyn Protocol,
         deployment: &Deployment,
-        seat: NodePosition,
+        position: NodePosition,
         wake: impl Fn() + Send + 'static,
     ) -> Result<Store, StoreError> {
         if deployment.data_dir.join(RESCALING).exists() {
             return Err(StoreError::Rescaling(deployment.data_dir.clone()));
         }
-        let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
+        let (mut disk, incarnation) = open_node_dir(protocol, deployment, position)?;
         let (contested, names) = (deployment.storage.is_some(), deployment.node_names());
-        let (before, arbiter) = (read_note(&mut disk, ARBITER)?, deployment.arbiter_of(protocol, seat));
-        // A node that already uses this arbiter must be able to run, so that the arbiter can rejoin.
-        if let Some(arbiter) = arbiter.as_ref().filter(|_| arbiter != before)
-            && !deployment.present_nodes().iter().any(|node| names[node.0 as usize] == *arbiter)
+        let (before, fencing_coordinator) = (
+            read_note(&mut disk, FENCING_COORDINATOR)?,
+            deployment.fencing_coordinator_of(protocol, position),
+        );
+        // A node that already uses this fencing coordinator must be able to run, so that the fencing coordinator can
+        // rejoin.
+        if let Some(fencing_coordinator) =
+            fencing_coordinator.as_ref().filter(|_| fencing_coordinator != before)
+            && !deployment.present_nodes().iter().any(|node| names[node.0 as usize] == *fencing_coordinator)
         {
-            return Err(StoreError::NoArbiter(arbiter.clone()));
+            return Err(StoreError::NoFencingCoordinator(fencing_coordinator.clone()));
         }
         let unsettled =
             before.is_some() && !is_settled(&mut disk) && read_note(&mut disk, RENUMBERING)?.is_none();
         let renumbered = read_note(&mut disk, NUMBERS)?.is_some_and(|before| before != names.join("\n"));
-        if renumbered && arbiter.is_some() && !unsettled && !contested {
+        if renumbered && fencing_coordinator.is_some() && !unsettled && !contested {
             write_note(&mut disk, RENUMBERING, "")?;
         }
-        follow_arbiter(&mut disk, arbiter)?;
+        follow_fencing_coordinator(&mut disk, fencing_coordinator)?;
         let mut notes = BTreeMap::new();
-        for name in [MET, ARBITER, VERSION, NUMBERS, PROGRAM, ROUTING, DIVERGED] {
+        for name in [MET, FENCING_COORDINATOR, VERSION, NUMBERS, PROGRAM, ROUTING, DIVERGED] {
             notes.extend(read_note(&mut disk, name)?.map(|text| (name, text)));
         }
-        let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| lives(file, &names));
-        let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(seat).join(MET)))?;
+        let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| parse_met(file, &names));
+        let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(position).join(MET)))?;
         let (mut log, mut snapshot_bytes) = (LogOptions::default(), deployment.limits.snapshot_bytes);
         if contested {
             // The log service keeps each record in memory, with much overhead, until its segment is deleted.
@@ -119,19 +124,19 @@ impl Store {
             log = LogOptions { segment_bytes: 2 * snapshot_bytes, reserve_bytes: 0 };
         }
         let options = WalOptions { log, snapshot_bytes, incarnation, delay: deployment.syncs.delay };
-        let identity = identity(protocol, deployment, seat);
-        let mut folder = disk.beside()?;
-        in_use::renew(&mut folder, false)?;
+        let identity = identity(protocol, deployment, position);
+        let mut node_dir = disk.beside()?;
+        in_use::renew(&mut node_dir, false)?;
         let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;
         // All nodes of a machine share the node list, so a full disk under it must not stop them.
-        if !contested && let Err(error) = draw_origin(&mut folder, &deployment.data_dir, &identity.node) {
+        if !contested && let Err(error) = draw_origin(&mut node_dir, &deployment.data_dir, &identity.node) {
             tracing::warn!(node = %identity.node, "this start could not be recorded in the file `nodes`: {error}");
         }
         if let Some(cut) = &recovered.cut {
             tracing::warn!(node = %identity.node, ?cut, "the WAL's torn tail was truncated");
         }
         let (incarnation, rounds) = (recovered.incarnation, recovered.tick);
-        let may_lose = may_lose(protocol, deployment, seat);
+        let may_lose = may_lose(protocol, deployment, position);
         Ok(Store {
             wal,
             incarnation,
@@ -141,7 +146,7 @@ impl Store {
             rounds,
             recovered: Some(recovered),
             node: identity.node,
-            folder,
+            node_dir,
             data_dir: deployment.data_dir.clone(),
             contested,
             unsettled,
@@ -158,12 +163,12 @@ impl Store {
     }
 
     /// Persists the peers' incarnations for later incarnations of this node.
-    pub fn keep_met(&mut self, lives: &BTreeMap<u32, PeerIncarnation>) {
-        let line = |(node, life): (&u32, &PeerIncarnation)| {
-            let PeerIncarnation { incarnation, boot, seat, stable: Extent { epoch, record } } = life;
-            format!("{} {incarnation} {boot} {seat} {epoch} {record}\n", self.names[*node as usize])
+    pub fn keep_met(&mut self, incarnations: &BTreeMap<u32, PeerIncarnation>) {
+        let line = |(node, peer): (&u32, &PeerIncarnation)| {
+            let PeerIncarnation { incarnation, boot, slot_version, durable: Extent { epoch, record } } = peer;
+            format!("{} {incarnation} {boot} {slot_version} {epoch} {record}\n", self.names[*node as usize])
         };
-        self.note(MET, summed(&lives.iter().map(line).collect::<String>()));
+        self.note(MET, summed(&incarnations.iter().map(line).collect::<String>()));
     }
 
     /// Queues the write of a small file.
@@ -176,17 +181,17 @@ impl Store {
     pub fn check_routing(
         &mut self,
         protocol: &dyn Protocol,
-        seat: NodePosition,
+        position: NodePosition,
         partitions: u32,
         node: &dyn Node,
     ) -> Result<Sampler, StoreError> {
         let (version, samples) =
             (version(protocol), Samples::parse(self.notes.get(ROUTING).map(String::as_str)));
-        routing::check_routing(protocol, seat, partitions, node, &samples)?;
+        routing::check_routing(protocol, position, partitions, node, &samples)?;
         if partitions > 1 && self.notes.get(VERSION) != Some(&version) {
             self.note(VERSION, version);
         }
-        Ok(Sampler::new(protocol, seat, partitions, &[samples]))
+        Ok(Sampler::new(protocol, position, partitions, &[samples]))
     }
 
     /// Whether a majority has contradicted the node's state machine.
@@ -197,7 +202,11 @@ impl Store {
     /// Records that a copy of the directory may be outdated, until the node stops gracefully.
     pub fn mark_in_use(&mut self) -> Result<(), StoreError> {
         let matters = self.may_lose && !self.contested;
-        Ok(if matters { in_use::mark(&mut self.folder, true) } else { in_use::release(&mut self.folder) }?)
+        Ok(if matters {
+            in_use::mark(&mut self.node_dir, true)
+        } else {
+            in_use::release(&mut self.node_dir)
+        }?)
     }
 
     pub fn extent(&self) -> Extent {
@@ -226,15 +235,15 @@ impl Store {
             return;
         }
         // Create the file under its final name: a full disk may accept only the directory entry.
-        let folder = &mut self.folder;
-        let marked = folder.create(SUPERSEDED).and_then(|()| folder.sync_dir());
-        let noted = marked.and_then(|()| folder.write(SUPERSEDED, 0, by.as_bytes()));
-        if let Err(error) = noted.and_then(|()| folder.sync(SUPERSEDED)) {
+        let node_dir = &mut self.node_dir;
+        let marked = node_dir.create(SUPERSEDED).and_then(|()| node_dir.sync_dir());
+        let noted = marked.and_then(|()| node_dir.write(SUPERSEDED, 0, by.as_bytes()));
+        if let Err(error) = noted.and_then(|()| node_dir.sync(SUPERSEDED)) {
             tracing::error!(node = %self.node, "marking the data directory as out of date may have failed: {error}");
         }
         // Mark these origins as rejected. Otherwise the correct directory would look foreign, with a misleading error
         // message.
-        if let (Ok(origins), Ok(begun)) = (origins(folder), Nodes::of(&self.data_dir)) {
+        if let (Ok(origins), Ok(begun)) = (origins(node_dir), Nodes::of(&self.data_dir)) {
             // A directory that has met no peer may have had several starts.
             let mut all = origins.into_iter().take(if self.met.is_empty() { ORIGINS } else { 1 });
             let _ = all.try_for_each(|origin| begun.list(&self.node, REFUSED, origin));
@@ -246,7 +255,7 @@ impl Store {
     pub fn recover(
         &mut self,
         protocol: &dyn Protocol,
-        seat: NodePosition,
+        position: NodePosition,
         node: &mut dyn Node,
         speculates: bool,
     ) -> Result<Option<(RecoveredHistory, Vec<(u64, u64)>)>, StoreError> {
@@ -258,8 +267,8 @@ impl Store {
         }
         let ends = recovered.ends.clone();
         let (dropped, past) = match speculates {
-            true => recovered.rebuild_past(protocol, seat.role, node).map(|(d, past)| (d, Some(past))),
-            false => recovered.rebuild(protocol, seat.role, node).map(|dropped| (dropped, None)),
+            true => recovered.rebuild_past(protocol, position.role, node).map(|(d, past)| (d, Some(past))),
+            false => recovered.rebuild(protocol, position.role, node).map(|dropped| (dropped, None)),
         }
         .map_err(StoreError::Rebuild)?;
         if !dropped.is_empty() {
@@ -277,7 +286,7 @@ impl Store {
         let text = program.text();
         if *self.notes.get(PROGRAM).unwrap_or(&Program::default().text()) != text {
             if !self.contested {
-                program.write(&mut self.folder)?;
+                program.write(&mut self.node_dir)?;
             }
             self.note(PROGRAM, text);
         }
@@ -292,12 +301,12 @@ impl Store {
             // The WAL thread only warns if it cannot write a file, and without this file the next start may be
             // rejected.
             if !self.contested {
-                write_note(&mut self.folder, NUMBERS, &names)?;
+                write_note(&mut self.node_dir, NUMBERS, &names)?;
             }
             self.note(NUMBERS, names);
         }
-        if !self.contested && read_note(&mut self.folder, RENUMBERING)?.is_some() {
-            self.folder.remove(RENUMBERING).and_then(|()| self.folder.sync_dir())?;
+        if !self.contested && read_note(&mut self.node_dir, RENUMBERING)?.is_some() {
+            self.node_dir.remove(RENUMBERING).and_then(|()| self.node_dir.sync_dir())?;
         }
         Ok(())
     }
@@ -314,7 +323,7 @@ impl Store {
     }
 
     /// The number of the last durable record.
-    pub fn stable(&mut self) -> Result<u64, StoreError> {
+    pub fn durable(&mut self) -> Result<u64, StoreError> {
         Ok(self.wal.poll()?)
     }
 
@@ -335,8 +344,8 @@ impl Store {
     }
 
     /// Sets the file that receives the node's durable events. It is fsynced before a snapshot replaces their records.
-    pub fn sync_before_snapshots(&mut self, told: std::sync::Arc<File>) {
-        self.wal.sync_before_snapshots(told);
+    pub fn sync_before_snapshots(&mut self, event_file: std::sync::Arc<File>) {
+        self.wal.sync_before_snapshots(event_file);
     }
 
     /// Whether the WAL has grown enough for a snapshot, and none is in progress.

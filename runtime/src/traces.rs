@@ -30,15 +30,10 @@ pub(crate) struct Traces {
 }
 
 impl Traces {
-    /// Starts a writer for `node`, with its file in `folder`.
-    pub fn new(
-        protocol: &Arc<dyn Protocol>,
-        deployment: &str,
-        node: &str,
-        folder: &Path,
-    ) -> io::Result<Traces> {
+    /// Starts a writer for `node`, with its file in `dir`.
+    pub fn new(protocol: &Arc<dyn Protocol>, deployment: &str, node: &str, dir: &Path) -> io::Result<Traces> {
         let (lines, waiting) = sync_channel(LINES);
-        let path = folder.join(format!("{node}.jsonl"));
+        let path = dir.join(format!("{node}.jsonl"));
         std::thread::Builder::new().name("traces".into()).spawn(move || write(&path, &waiting))?;
         let messages = protocol.messages().into_iter().map(|m| (m.tag, m.name));
         let names = messages.chain(protocol.requests().into_iter().map(|r| (r.tag, r.name))).collect();
@@ -47,7 +42,7 @@ impl Traces {
     }
 
     /// Records the span of a macro-step whose outputs are being released.
-    pub fn tell(&self, span: &Span) {
+    pub fn record(&self, span: &Span) {
         let line = self.request(span, clock()).to_string();
         // Drop the span if the writer is behind.
         let _ = self.lines.try_send(line + "\n");

@@ -34,8 +34,8 @@
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let steps = "> deploy greeter=1\n> request greet(\"Ada\") at greeter.0\n";
-//!     let told = anabranch::transcript::run(hello::protocol(), steps)?;
-//!     assert!(told.ends_with("greeter.0\n  reply r1 (\"hello, Ada\")\n"));
+//!     let output = anabranch::transcript::run(hello::protocol(), steps)?;
+//!     assert!(output.ends_with("greeter.0\n  reply r1 (\"hello, Ada\")\n"));
 //!     Ok(())
 //! }
 //! ```

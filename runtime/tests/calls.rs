@@ -53,10 +53,10 @@ fn start(
 }
 
 /// The responses to concurrent requests for these jobs.
-fn said(
+fn answers(
     protocol: &dyn Protocol,
     cluster: &LocalCluster,
-    wanted: impl IntoIterator<Item = u64>,
+    expected: impl IntoIterator<Item = u64>,
 ) -> Vec<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
@@ -66,7 +66,7 @@ fn said(
             tokio::spawn(async move { client.call("ask", &[Value::Int(job.into())]).await })
         };
         let mut all = Vec::new();
-        for asked in wanted.into_iter().map(ask).collect::<Vec<_>>() {
+        for asked in expected.into_iter().map(ask).collect::<Vec<_>>() {
             match asked.await.expect("a task") {
                 Ok(Value::Tuple(columns)) => match &columns[0] {
                     Value::Str(text) => all.push(text.to_string()),
@@ -90,9 +90,9 @@ fn results_errors_panics_and_time_limits_are_answers() {
         }
     });
     let (protocol, cluster) = start(2, [work.within(Duration::from_millis(50))]).expect("start");
-    let said = said(protocol.as_ref(), &cluster, 0..4);
+    let answers = answers(protocol.as_ref(), &cluster, 0..4);
     assert_eq!(
-        said,
+        answers,
         ["the function panicked: no job has number 0", "not today", "no response within 50ms", "7"]
     );
     assert!(cluster.stop().iter().all(|exit| matches!(exit, anabranch::Exit::Stopped)));
@@ -112,8 +112,8 @@ fn concurrent_calls_are_limited() {
         }
     });
     let (protocol, cluster) = start(1, [work.max_concurrent(3)]).expect("start");
-    let said = said(protocol.as_ref(), &cluster, 0..40);
-    assert_eq!(said, (0..40).map(|job| (2 * job).to_string()).collect::<Vec<_>>());
+    let answers = answers(protocol.as_ref(), &cluster, 0..40);
+    assert_eq!(answers, (0..40).map(|job| (2 * job).to_string()).collect::<Vec<_>>());
     let most = seen.load(Ordering::SeqCst);
     assert!((1..=3).contains(&most), "{most} at once");
     cluster.stop();

@@ -126,8 +126,8 @@ const REQUESTS: u64 = 200;
 fn cost(counter: Counter, request: &str, args: &[u8]) -> (u64, u64) {
     let protocol: &dyn Protocol = costs::protocol();
     let layout = Arc::new(Layout::of(&[4]));
-    let seat = layout.seat(NodeIndex(0)).unwrap();
-    let mut node: Box<dyn Node> = protocol.node(Setup::first(layout, seat));
+    let position = layout.position(NodeIndex(0)).unwrap();
+    let mut node: Box<dyn Node> = protocol.node(Setup::first(layout, position));
     let tag = protocol.requests().iter().find(|r| r.name == request).unwrap().tag;
     let mut out = Outbox::default();
     let mut batch = |first: u64| {

@@ -93,10 +93,10 @@ mod rerouted {
 }
 
 /// A temporary data directory.
-struct Folder(TempDir);
-impl Folder {
-    fn new(name: &str) -> Folder {
-        Folder(TempDir::new(&format!("folders-{name}")))
+struct DataDir(TempDir);
+impl DataDir {
+    fn new(name: &str) -> DataDir {
+        DataDir(TempDir::new(&format!("folders-{name}")))
     }
 }
 
@@ -105,8 +105,8 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 fn rows(cluster: &LocalCluster, protocol: &dyn Protocol, node: &str, table: &str) -> Vec<Value> {
-    let seat = cluster.deployment().find_seat(node).expect("a node");
-    let index = cluster.deployment().layout().index(seat);
+    let position = cluster.deployment().find_node(node).expect("a node");
+    let index = cluster.deployment().layout().index(position);
     let control = anabranch::control::Control::connect(protocol, cluster.deployment(), index);
     control.and_then(|mut control| control.rows(table)).expect("rows")
 }
@@ -116,12 +116,12 @@ fn number(n: i128) -> Value {
 }
 
 #[test]
-fn a_folder_outlives_a_change_of_the_program() {
-    let folder = Folder::new("upgrade");
+fn a_data_directory_outlives_a_change_of_the_program() {
+    let dir = DataDir::new("upgrade");
     let old: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
     let new: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
-    let before = Deployment::local(old.as_ref(), &[1, 1]).durable_in(&folder.0);
-    let after = Deployment::local(new.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
+    let before = Deployment::local(old.as_ref(), &[1, 1]).durable_in(&dir.0);
+    let after = Deployment::local(new.as_ref(), &[1, 1, 1]).durable_in(&dir.0);
     let cluster = LocalCluster::start(old.clone(), before.clone()).expect("the first version starts");
     runtime().block_on(async {
         let client = first::shop::Client::connect(cluster.deployment()).await.expect("connect");
@@ -131,18 +131,18 @@ fn a_folder_outlives_a_change_of_the_program() {
     });
     drop(cluster);
     // The first start translates the old WAL. Later starts read the snapshot that replaced it.
-    for life in 0..3 {
+    for incarnation in 0..3 {
         let cluster = LocalCluster::start(new.clone(), after.clone()).expect("the second version starts");
         runtime().block_on(async {
             let client = second::shop::Client::connect(cluster.deployment()).await.expect("connect");
             let was = Some((30, String::from("from before")));
-            assert_eq!(client.get(3).await.expect("get"), was, "life {life}");
-            client.put(100 + life, 1 << 40).await.expect("put");
+            assert_eq!(client.get(3).await.expect("get"), was, "life {incarnation}");
+            client.put(100 + incarnation, 1 << 40).await.expect("put");
             let is = Some((1 << 40, String::from("new")));
-            assert_eq!(client.get(100).await.expect("get"), is, "life {life}");
+            assert_eq!(client.get(100).await.expect("get"), is, "life {incarnation}");
         });
         let puts = rows(&cluster, new.as_ref(), "store.0", "puts");
-        assert_eq!(puts, [Value::tuple([Value::Int(21 + i128::from(life)), Value::Int(77)])]);
+        assert_eq!(puts, [Value::tuple([Value::Int(21 + i128::from(incarnation)), Value::Int(77)])]);
         assert!(rows(&cluster, new.as_ref(), "store.0", "lost").is_empty());
     }
     // A downgrade fails, and changes nothing.
@@ -156,18 +156,18 @@ fn a_folder_outlives_a_change_of_the_program() {
 
 #[test]
 fn a_lost_data_directory_blocks_the_start_until_replace() {
-    let folder = Folder::new("lost");
+    let dir = DataDir::new("lost");
     let protocol: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&dir.0);
     let start = || LocalCluster::start(protocol.clone(), deployment.clone());
     let cluster = start().expect("the first start makes the folders");
-    let store = deployment.find_seat("store.0").expect("a node");
+    let store = deployment.find_node("store.0").expect("a node");
     let error = replace(protocol.as_ref(), &deployment, store).expect_err("it runs").to_string();
     assert!(error.ends_with("uses this data directory"), "{error}");
     drop(cluster);
 
     for node in ["store.0", "front.0"] {
-        std::fs::remove_dir_all(folder.0.join(node)).expect("the disk is lost");
+        std::fs::remove_dir_all(dir.0.join(node)).expect("the disk is lost");
     }
     for _ in 0..2 {
         let Err(StartError::Store { error: error @ StoreError::Gone { .. }, .. }) = start() else {
@@ -175,59 +175,59 @@ fn a_lost_data_directory_blocks_the_start_until_replace() {
         };
         assert!(error.to_string().contains("run `anabranch replace DEPLOYMENT store.0`"), "{error}");
     }
-    let front = deployment.find_seat("front.0").expect("a node");
+    let front = deployment.find_node("front.0").expect("a node");
     let nothing = replace(protocol.as_ref(), &deployment, front).expect_err("it needs none");
     assert!(matches!(nothing, ReplaceError::Nothing { .. }), "{nothing}");
     assert_eq!(replace(protocol.as_ref(), &deployment, store).expect("replaced"), None);
 
     // The protocol sees `replaced()` only once, because the node has written state after that.
-    let mut told = Vec::new();
+    let mut lost = Vec::new();
     for _ in 0..2 {
         let cluster = start().expect("starts without its state");
-        told = rows(&cluster, protocol.as_ref(), "store.0", "lost");
-        assert_eq!(told.len(), 1);
+        lost = rows(&cluster, protocol.as_ref(), "store.0", "lost");
+        assert_eq!(lost.len(), 1);
         // Both incarnations are higher than the lost ones.
         let lives = rows(&cluster, protocol.as_ref(), "front.0", "lives");
-        assert!(told[0] > number(1_000_000) && lives[0] > number(1_000_000), "{told:?} {lives:?}");
+        assert!(lost[0] > number(1_000_000) && lives[0] > number(1_000_000), "{lost:?} {lives:?}");
     }
     let front_starts = || rows(&start().expect("starts"), protocol.as_ref(), "front.0", "lives");
     let before = front_starts();
-    std::fs::remove_dir_all(folder.0.join("front.0")).expect("lost once more");
+    std::fs::remove_dir_all(dir.0.join("front.0")).expect("lost once more");
     assert!(front_starts() > before);
     // `replace` sets existing state aside instead of deleting it.
     let kept = replace(protocol.as_ref(), &deployment, store).expect("replaced").expect("kept");
     assert!(kept.join("node").exists());
     let cluster = start().expect("starts");
     let again = rows(&cluster, protocol.as_ref(), "store.0", "lost");
-    assert!(again.len() == 1 && again[0] > told[0], "{again:?} after {told:?}");
+    assert!(again.len() == 1 && again[0] > lost[0], "{again:?} after {lost:?}");
 }
 
-/// The arbiter has no durable rows, but it stores its decisions.
+/// The fencing coordinator has no durable rows, but it stores its decisions.
 #[test]
-fn an_arbiter_does_not_start_without_its_folder() {
-    let folder = Folder::new("arbiter");
+fn a_fencing_coordinator_does_not_start_without_its_data_directory() {
+    let dir = DataDir::new("arbiter");
     let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&dir.0);
     deployment.durability = Durability::Speculative;
     deployment.syncs.cut_off = Some(Duration::from_secs(60));
     let start = || LocalCluster::start(protocol.clone(), deployment.clone());
     drop(start().expect("the first start makes the folders"));
-    std::fs::remove_dir_all(folder.0.join("front.0")).expect("the disk is lost");
+    std::fs::remove_dir_all(dir.0.join("front.0")).expect("the disk is lost");
     assert!(matches!(start(), Err(StartError::Store { error: StoreError::Gone { .. }, .. })));
-    replace(protocol.as_ref(), &deployment, deployment.find_seat("front.0").expect("a node"))
+    replace(protocol.as_ref(), &deployment, deployment.find_node("front.0").expect("a node"))
         .expect("replaced");
     start().expect("it starts");
 }
 
 /// Otherwise writes to its open files would succeed, and it would acknowledge data that no restart finds.
 #[test]
-fn a_node_ends_whose_folder_is_removed_under_it() {
-    let folder = Folder::new("removed");
+fn a_node_ends_whose_data_directory_is_removed_under_it() {
+    let dir = DataDir::new("removed");
     let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
-    let store = deployment.layout().index(deployment.find_seat("store.0").expect("a node"));
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&dir.0);
+    let store = deployment.layout().index(deployment.find_node("store.0").expect("a node"));
     let mut cluster = LocalCluster::start(protocol, deployment).expect("it starts");
-    std::fs::remove_dir_all(folder.0.join("store.0")).expect("removed");
+    std::fs::remove_dir_all(dir.0.join("store.0")).expect("removed");
     while !cluster.ended(store) {
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -237,29 +237,29 @@ fn a_node_ends_whose_folder_is_removed_under_it() {
 
 #[test]
 fn local_state_is_not_abandoned_for_log_storage() {
-    let folder = Folder::new("original");
+    let dir = DataDir::new("original");
     let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&dir.0);
     drop(LocalCluster::start(protocol.clone(), deployment.clone()).expect("it starts"));
-    deployment.storage = Some(folder.0.join("logs.toml"));
+    deployment.storage = Some(dir.0.join("logs.toml"));
     let error = LocalCluster::start(protocol, deployment).map(drop).expect_err("its state would be lost");
     assert!(matches!(error, StartError::Store { error: StoreError::Original(_), .. }), "{error}");
 }
 
 #[test]
 fn peers_reject_a_node_that_also_lost_the_node_list() {
-    let folder = Folder::new("unnoticed");
+    let dir = DataDir::new("unnoticed");
     let protocol: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&dir.0);
     let mut cluster = LocalCluster::start(protocol.clone(), deployment.clone()).expect("start");
-    let store = deployment.find_seat("store.0").expect("a node");
+    let store = deployment.find_node("store.0").expect("a node");
     let index = deployment.layout().index(store);
     cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
     cluster.crash(index);
     // Simulate an unmounted volume that also holds the node list.
-    let (own, volume) = (folder.0.join("store.0"), folder.0.join("volume"));
+    let (own, volume) = (dir.0.join("store.0"), dir.0.join("volume"));
     std::fs::rename(&own, &volume).expect("the disk is lost");
-    std::fs::remove_file(folder.0.join("nodes")).expect("the list too");
+    std::fs::remove_file(dir.0.join("nodes")).expect("the list too");
     cluster.restart(index).expect("it takes this for its first start");
     let until = Instant::now() + Duration::from_secs(20);
     while !cluster.ended(index) {
@@ -274,7 +274,7 @@ fn peers_reject_a_node_that_also_lost_the_node_list() {
         };
         assert!(error.to_string().contains("`anabranch replace DEPLOYMENT store.0`"), "{error}");
     }
-    let refused = folder.0.join("refused");
+    let refused = dir.0.join("refused");
     std::fs::rename(&own, &refused).and_then(|()| std::fs::rename(&volume, &own)).expect("it turns up");
     cluster.restart(index).expect("it is not taken for another deployment's");
     cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
@@ -289,11 +289,11 @@ fn peers_reject_a_node_that_also_lost_the_node_list() {
 /// The copy is from the node's last incarnation, and is restarted until it has had more starts than the original.
 #[test]
 fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
-    let folder = Folder::new("copied");
+    let dir = DataDir::new("copied");
     let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&dir.0);
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
-    let [own, copy, whole] = ["store.0", "copy", "whole"].map(|name| folder.0.join(name));
+    let [own, copy, whole] = ["store.0", "copy", "whole"].map(|name| dir.0.join(name));
     std::fs::create_dir(&copy).expect("made");
     for file in std::fs::read_dir(&own).expect("it runs").flatten() {
         // Temporary files may be gone by now.
@@ -320,7 +320,7 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
     }
     // A peer that remembers nothing accepts the copy, and then the original, which has had fewer starts.
     cluster.stop_node(front);
-    std::fs::remove_file(folder.0.join("front.0/met")).expect("it has met a node");
+    std::fs::remove_file(dir.0.join("front.0/met")).expect("it has met a node");
     [front, store].into_iter().for_each(|node| cluster.restart(node).expect("starts"));
     cluster.wait_ready(Duration::from_secs(20)).expect("they meet");
     cluster.crash(store);
@@ -333,23 +333,26 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
 /// The data directory is a link to another disk, and the node list is damaged.
 #[test]
 fn a_replaced_node_stays_on_its_disk() {
-    let folder = Folder::new("linked");
+    let dir = DataDir::new("linked");
     let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&dir.0);
     let start = || LocalCluster::start(protocol.clone(), deployment.clone()).expect("starts");
     drop(start());
-    let seat = deployment.layout().seat(NodeIndex(0)).expect("a node");
-    let (link, volume) = (deployment.node_dir(seat), folder.0.join("volume"));
+    let position = deployment.layout().position(NodeIndex(0)).expect("a node");
+    let (link, volume) = (deployment.node_dir(position), dir.0.join("volume"));
     std::fs::rename(&link, &volume).expect("it has run");
     std::os::unix::fs::symlink(&volume, &link).expect("a link");
-    let mut nodes = std::fs::read(folder.0.join("nodes")).expect("it has run");
+    let mut nodes = std::fs::read(dir.0.join("nodes")).expect("it has run");
     nodes[0] |= 0x80;
-    std::fs::write(folder.0.join("nodes"), nodes).expect("it is there");
-    assert_eq!(replace(protocol.as_ref(), &deployment, seat).expect("replaced"), Some(link.join("lost-1")));
-    assert_eq!(rows(&start(), protocol.as_ref(), &deployment.seat_name(seat), "lost").len(), 1);
+    std::fs::write(dir.0.join("nodes"), nodes).expect("it is there");
+    assert_eq!(
+        replace(protocol.as_ref(), &deployment, position).expect("replaced"),
+        Some(link.join("lost-1"))
+    );
+    assert_eq!(rows(&start(), protocol.as_ref(), &deployment.node_name(position), "lost").len(), 1);
     assert!(link.is_symlink() && volume.join("node").exists() && volume.join("lost-1/node").exists());
     // With a damaged node list, any node may have run before.
-    std::fs::write(folder.0.join("nodes"), [0xff, 0, 7]).expect("it is there");
+    std::fs::write(dir.0.join("nodes"), [0xff, 0, 7]).expect("it is there");
     std::fs::remove_file(&link).expect("the disk is lost");
     let error = LocalCluster::start(protocol.clone(), deployment.clone()).err().expect("it does not start");
     assert!(error.to_string().contains("the node's state is gone"), "{error}");
@@ -358,13 +361,13 @@ fn a_replaced_node_stays_on_its_disk() {
 /// Two deployments have the same name, and a node of one is restored from the other.
 #[test]
 fn a_directory_of_a_deployment_with_the_same_name_is_refused() {
-    let folders = [Folder::new("staging"), Folder::new("production")];
+    let dirs = [DataDir::new("staging"), DataDir::new("production")];
     let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
-    let deployment = |i: usize| Deployment::local(protocol.as_ref(), &[1]).durable_in(&folders[i].0);
+    let deployment = |i: usize| Deployment::local(protocol.as_ref(), &[1]).durable_in(&dirs[i].0);
     let start = |i| LocalCluster::start(protocol.clone(), deployment(i)).map(drop);
     (0..2).for_each(|i| start(i).expect("starts"));
-    let seat = deployment(0).layout().seat(NodeIndex(0)).expect("a node");
-    let [foreign, own] = [0, 1].map(|i| deployment(i).node_dir(seat));
+    let position = deployment(0).layout().position(NodeIndex(0)).expect("a node");
+    let [foreign, own] = [0, 1].map(|i| deployment(i).node_dir(position));
     std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(foreign, &own)).expect("they have run");
     let error = start(1).expect_err("it does not start").to_string();
     assert!(error.contains("is not the data directory that the node has used here"), "{error}");
@@ -374,11 +377,11 @@ fn a_directory_of_a_deployment_with_the_same_name_is_refused() {
 
 /// A copy of all data directories runs as a separate deployment, and then a node of the original is restored from it.
 #[test]
-fn a_folder_of_a_copy_that_has_run_is_refused() {
+fn a_data_directory_of_a_copy_that_has_run_is_refused() {
     let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
     for node in ["store.0", "front.0"] {
-        let folder = Folder::new("diverged");
-        let [original, copy] = ["original", "copy"].map(|name| folder.0.join(name));
+        let dir = DataDir::new("diverged");
+        let [original, copy] = ["original", "copy"].map(|name| dir.0.join(name));
         let deployment = |data| Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(data);
         let start = |data| LocalCluster::start(protocol.clone(), deployment(data)).map(drop);
         start(&original).expect("starts");
@@ -394,15 +397,14 @@ fn a_folder_of_a_copy_that_has_run_is_refused() {
 /// The lost volume reappears, and is mounted over the directory that `replace` prepared. Later it goes missing again.
 #[test]
 fn an_unused_replacement_expires() {
-    let folder = Folder::new("covered");
+    let dir = DataDir::new("covered");
     let protocol: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&dir.0);
     let start = || LocalCluster::start(protocol.clone(), deployment.clone()).map(drop);
-    let moved =
-        |from: &str, to: &str| std::fs::rename(folder.0.join(from), folder.0.join(to)).expect("moved");
+    let moved = |from: &str, to: &str| std::fs::rename(dir.0.join(from), dir.0.join(to)).expect("moved");
     start().expect("starts");
     moved("store.0", "volume");
-    replace(protocol.as_ref(), &deployment, deployment.find_seat("store.0").expect("a node"))
+    replace(protocol.as_ref(), &deployment, deployment.find_node("store.0").expect("a node"))
         .expect("replaced");
     moved("store.0", "beneath");
     moved("volume", "store.0");
@@ -415,29 +417,28 @@ fn an_unused_replacement_expires() {
 /// The protocol sees them as one node, which has either all its state or none.
 #[test]
 fn nodes_that_share_fate_are_replaced_together() {
-    let folder = Folder::new("together");
+    let dir = DataDir::new("together");
     let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.0);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&dir.0);
     deployment.roles[0].partitions = 2;
     let start = || LocalCluster::start(protocol.clone(), deployment.clone()).expect("starts");
     let lost = |cluster: &LocalCluster| {
         ["store.0.0", "store.0.1"].map(|node| rows(cluster, protocol.as_ref(), node, "lost").len())
     };
     assert_eq!(lost(&start()), [0, 0]);
-    std::fs::remove_dir_all(folder.0.join("store.0.1")).expect("the disk is lost");
-    let seat = deployment.find_seat("store.0.1").expect("a node");
-    assert_eq!(replace(protocol.as_ref(), &deployment, seat).expect("replaced"), None);
-    assert!(folder.0.join("store.0.0/lost-1").join("node").exists(), "what the other knew is kept");
+    std::fs::remove_dir_all(dir.0.join("store.0.1")).expect("the disk is lost");
+    let position = deployment.find_node("store.0.1").expect("a node");
+    assert_eq!(replace(protocol.as_ref(), &deployment, position).expect("replaced"), None);
+    assert!(dir.0.join("store.0.0/lost-1").join("node").exists(), "what the other knew is kept");
     assert_eq!(lost(&start()), [1, 1]);
 }
 
 #[test]
 fn a_version_with_another_routing_starts_once_rows_have_moved() {
-    let folder = Folder::new("rerouted");
+    let dir = DataDir::new("rerouted");
     let before: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
     let after: Arc<dyn Protocol> = Arc::new(rerouted::halves::protocol());
-    let deployment =
-        Deployment::local(before.as_ref(), &[1]).with_partitions("store", 2).durable_in(&folder.0);
+    let deployment = Deployment::local(before.as_ref(), &[1]).with_partitions("store", 2).durable_in(&dir.0);
     let cluster = LocalCluster::start(before, deployment.clone()).expect("starts");
     runtime().block_on(async {
         let client = parted::halves::Client::connect(cluster.deployment()).await.expect("connect");
@@ -467,9 +468,9 @@ mod mistaken {
 
 #[test]
 fn a_rejected_version_does_not_prevent_a_downgrade() {
-    let folder = Folder::new("rollback");
+    let dir = DataDir::new("rollback");
     let old: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
-    let deployment = Deployment::local(old.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let deployment = Deployment::local(old.as_ref(), &[1, 1]).durable_in(&dir.0);
     for key in 0..3 {
         let cluster = LocalCluster::start(old.clone(), deployment.clone()).expect("the first version starts");
         assert_eq!(rows(&cluster, old.as_ref(), "store.0", "seen").len() as u64, key);
@@ -494,8 +495,8 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
 fn only_a_copy_after_a_graceful_stop_starts_by_itself() {
     let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
     for is_graceful in [true, false] {
-        let folder = Folder::new("restored");
-        let [data, backup] = ["data", "backup"].map(|name| folder.0.join(name));
+        let dir = DataDir::new("restored");
+        let [data, backup] = ["data", "backup"].map(|name| dir.0.join(name));
         let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&data);
         let start = || LocalCluster::start(protocol.clone(), deployment.clone());
         let mut cluster = start().expect("starts");
@@ -506,7 +507,7 @@ fn only_a_copy_after_a_graceful_stop_starts_by_itself() {
         if !is_graceful {
             let error = start().map(drop).expect_err("it may lack writes").to_string();
             assert!(error.contains("anabranch replace") && error.contains("`in-use`"), "{error}");
-            let node = deployment.node_dir(deployment.layout().seat(NodeIndex(0)).expect("a node"));
+            let node = deployment.node_dir(deployment.layout().position(NodeIndex(0)).expect("a node"));
             std::fs::remove_file(node.join("in-use")).expect("as the message says");
         }
         start().expect("starts");
@@ -530,9 +531,9 @@ mod numbered {
 
 #[test]
 fn ids_differ_after_a_restore_and_in_another_deployment() {
-    let folder = Folder::new("ids");
+    let dir = DataDir::new("ids");
     let protocol = numbered::orders::protocol();
-    let [data, backup, other] = ["data", "backup", "other"].map(|name| folder.0.join(name));
+    let [data, backup, other] = ["data", "backup", "other"].map(|name| dir.0.join(name));
     let order = |data| {
         let deployment = Deployment::local(protocol, &[1]).durable_in(data);
         let cluster = LocalCluster::start(Arc::new(protocol), deployment).expect("starts");

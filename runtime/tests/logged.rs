@@ -105,11 +105,11 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 fn launch(protocol: &Arc<dyn Protocol>, name: &str) -> (Cluster, PathBuf) {
-    let folder = fresh_path(&format!("logged-{name}"));
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder);
+    let dir = fresh_path(&format!("logged-{name}"));
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&dir);
     let options = LaunchOptions::this_program(&["node"]).expect("this program");
     let cluster = Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).expect("launch");
-    (cluster, folder)
+    (cluster, dir)
 }
 
 /// The first column of a table's rows, and the second.
@@ -139,18 +139,18 @@ fn wait_for(mut done: impl FnMut() -> bool) {
     }
 }
 
-fn end(cluster: Cluster, folder: &Path) {
+fn end(cluster: Cluster, dir: &Path) {
     for ended in cluster.stop(Duration::from_secs(10)) {
         assert!(ended.orderly, "{ended:?}");
     }
-    let _ = std::fs::remove_dir_all(folder);
+    let _ = std::fs::remove_dir_all(dir);
 }
 
 /// The worker is down when the fact is sent, and the sender is killed before the worker restarts.
 fn both_ends_die(logged: bool) -> Vec<u64> {
     let protocol: Arc<dyn Protocol> =
         if logged { Arc::new(crossing::protocol()) } else { Arc::new(careless::protocol()) };
-    let (mut cluster, folder) = launch(&protocol, if logged { "both" } else { "careless" });
+    let (mut cluster, dir) = launch(&protocol, if logged { "both" } else { "careless" });
     let put = |cluster: &Cluster, x: u64| {
         runtime().block_on(async {
             if logged {
@@ -179,14 +179,14 @@ fn both_ends_die(logged: bool) -> Vec<u64> {
         all.contains(&2) && (!logged || all.len() == 3)
     });
     let all = worked(protocol.as_ref(), &cluster);
-    end(cluster, &folder);
+    end(cluster, &dir);
     all
 }
 
 /// This also holds for a receiver that has lost its disk, and never sees the first units.
 fn little_is_kept() {
     let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
-    let (mut cluster, folder) = launch(&protocol, "little");
+    let (mut cluster, dir) = launch(&protocol, "little");
     for sent in [50, 100] {
         runtime().block_on(async {
             let client = crossing::Client::connect(cluster.deployment()).await.expect("connect");
@@ -198,25 +198,25 @@ fn little_is_kept() {
         assert_eq!(worked(protocol.as_ref(), &cluster).len(), 50);
         assert_eq!(rows(protocol.as_ref(), &cluster, WORKER, "work_log_have").len(), sent % 16 - 1);
         cluster.kill(WORKER);
-        let seat = cluster.deployment().layout().seat(WORKER).expect("a node");
-        anabranch::replace::replace(protocol.as_ref(), cluster.deployment(), seat).expect("replaced");
+        let position = cluster.deployment().layout().position(WORKER).expect("a node");
+        anabranch::replace::replace(protocol.as_ref(), cluster.deployment(), position).expect("replaced");
         cluster.restart(WORKER).expect("restart");
         cluster.wait_ready(WORKER).expect("ready");
     }
-    end(cluster, &folder);
+    end(cluster, &dir);
 }
 
 /// A version without the message has no outbox.
 fn outbox_stays() {
     let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
-    let (mut cluster, folder) = launch(&protocol, "outbox");
+    let (mut cluster, dir) = launch(&protocol, "outbox");
     cluster.kill(WORKER);
     runtime().block_on(async {
         let client = crossing::Client::connect(cluster.deployment()).await.expect("connect");
         client.put(1).await.expect("it is taken");
     });
     cluster.stop(Duration::from_secs(10));
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder);
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&dir);
     let upgrade = || LocalCluster::start(Arc::new(later::crossing::protocol()), deployment.clone()).map(drop);
     let error = upgrade().expect_err("the work would be lost").to_string();
     assert!(error.contains("`work_log_kept` has undelivered `logged` messages"), "{error}");
@@ -226,12 +226,12 @@ fn outbox_stays() {
     wait_for(|| rows(protocol.as_ref(), &cluster, TAKER, "work_log_kept").is_empty());
     cluster.stop(Duration::from_secs(10));
     upgrade().expect("the outbox is empty");
-    let _ = std::fs::remove_dir_all(folder);
+    let _ = std::fs::remove_dir_all(dir);
 }
 
 fn under_load() {
     let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
-    let (mut cluster, folder) = launch(&protocol, "load");
+    let (mut cluster, dir) = launch(&protocol, "load");
     for round in 0..4u64 {
         runtime().block_on(async {
             let client = crossing::Client::connect(cluster.deployment()).await.expect("connect");
@@ -260,5 +260,5 @@ fn under_load() {
     wait_for(|| worked(protocol.as_ref(), &cluster) == took());
     assert!(took().len() > 100, "some were taken: {}", took().len());
     wait_for(|| rows(protocol.as_ref(), &cluster, TAKER, "work_log_kept").is_empty());
-    end(cluster, &folder);
+    end(cluster, &dir);
 }

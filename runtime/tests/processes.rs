@@ -235,8 +235,8 @@ fn a_node_that_cannot_start_is_tried_again() {
 /// discards that write.
 fn others_go_on_without_a_stopped_node() {
     const BACK: NodeIndex = NodeIndex(2);
-    let folder = TempDir::new("stopped");
-    let mut deployment = Deployment::local(relays().as_ref(), &[2, 1]).durable_in(&folder);
+    let dir = TempDir::new("stopped");
+    let mut deployment = Deployment::local(relays().as_ref(), &[2, 1]).durable_in(&dir);
     deployment.durability = Durability::Speculative;
     deployment.syncs.cut_off = Some(Duration::from_secs(1));
     deployment.syncs.delay = Duration::from_millis(300);
@@ -377,13 +377,13 @@ fn a_port_in_use_is_named() {
 
 /// A limit on file sizes simulates a full disk.
 fn a_full_disk_stops_the_node_and_loses_nothing() {
-    let folder = TempDir::new("full");
+    let dir = TempDir::new("full");
     let protocol = keeper();
-    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder);
+    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&dir);
     let program = std::env::current_exe().expect("this program");
     let small = "trap '' XFSZ; ulimit -f 8192; exec \"$0\" keeper";
     let args = vec!["-c".into(), small.into(), program.clone().into()];
-    let options = LaunchOptions { program: "/bin/sh".into(), args, patience: Duration::from_secs(30) };
+    let options = LaunchOptions { program: "/bin/sh".into(), args, timeout: Duration::from_secs(30) };
     let mut cluster =
         Cluster::launch(protocol.clone(), deployment.clone(), options, &mut |_| {}).expect("launch");
     let mut client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default())

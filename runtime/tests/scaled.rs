@@ -245,12 +245,12 @@ fn deployment_files_are_checked() {
 #[test]
 fn rows_move_when_the_number_of_partitions_changes() {
     use anabranch::rescale::{RescaleError, rescale};
-    let folder = TempDir::new("rescale");
-    let before = deployment(2, 2).durable_in(&folder);
+    let dir = TempDir::new("rescale");
+    let before = deployment(2, 2).durable_in(&dir);
     let cluster = LocalCluster::start(protocol(), before.clone()).expect("start");
-    let copy = folder.join("copy");
+    let copy = dir.join("copy");
     std::fs::create_dir(&copy).expect("made");
-    for file in std::fs::read_dir(folder.join("worker.1.0")).expect("it runs").flatten() {
+    for file in std::fs::read_dir(dir.join("worker.1.0")).expect("it runs").flatten() {
         // Temporary files may be gone by now.
         let _ = std::fs::copy(file.path(), copy.join(file.file_name()));
     }
@@ -282,11 +282,11 @@ fn rows_move_when_the_number_of_partitions_changes() {
     }
 
     // Changing only the deployment file gives an error that explains the next step.
-    let after = deployment(2, 3).durable_in(&folder);
+    let after = deployment(2, 3).durable_in(&dir);
     let error =
         LocalCluster::start(protocol(), after.clone()).map(drop).expect_err("rows would be elsewhere");
     assert!(error.to_string().contains("ran as 3 instances with 2 partitions"), "{error}");
-    let (own, volume) = (folder.join("worker.1.0"), folder.join("volume"));
+    let (own, volume) = (dir.join("worker.1.0"), dir.join("volume"));
     std::fs::rename(&own, &volume).expect("it has run");
     // Rows are not moved from a data directory that peers know to be incomplete.
     std::fs::rename(&copy, &own).expect("restored");
@@ -335,7 +335,7 @@ fn rows_move_when_the_number_of_partitions_changes() {
     let done = rescale(works::protocol(), &after, "worker", 1).expect("rescaled");
     assert!(done.before.with_extension("1").join("worker.0.0").is_dir(), "the first one's folders are kept");
     assert_eq!(done.rows["kept"], [80, 80, 80]);
-    let cluster = LocalCluster::start(protocol(), deployment(2, 1).durable_in(&folder)).expect("start");
+    let cluster = LocalCluster::start(protocol(), deployment(2, 1).durable_in(&dir)).expect("start");
     runtime().block_on(async {
         let client = works::Client::connect(cluster.deployment()).await.expect("connect");
         for (work, payload) in &works_done {
@@ -348,20 +348,19 @@ fn rows_move_when_the_number_of_partitions_changes() {
 #[test]
 fn new_partitions_have_joined_or_left_with_their_instance() {
     use anabranch::rescale::rescale;
-    let folder = TempDir::new("reseat");
-    LocalCluster::start(protocol(), deployment(1, 2).durable_in(&folder)).expect("start").stop();
-    std::fs::write(folder.join("worker.0.0/superseded"), "").unwrap();
-    let mut after = deployment(1, 3).durable_in(&folder);
+    let dir = TempDir::new("reseat");
+    LocalCluster::start(protocol(), deployment(1, 2).durable_in(&dir)).expect("start").stop();
+    std::fs::write(dir.join("worker.0.0/superseded"), "").unwrap();
+    let mut after = deployment(1, 3).durable_in(&dir);
     after.roles.iter_mut().filter(|role| role.name == "worker").for_each(|role| role.spare = 1);
     let addresses: Vec<_> =
         (0..after.layout().nodes()).map(|node| ([127, 0, 0, 1], 100 + node as u16).into()).collect();
     after.set_addresses(&addresses);
-    let at = |name| addresses[after.layout().index(after.find_seat(name).expect("a node")).0 as usize];
+    let at = |name| addresses[after.layout().index(after.find_node(name).expect("a node")).0 as usize];
     let joined = ["worker.2.0", "worker.2.1"].map(|name| format!("{name} 5 0 {}\n", at(name))).concat();
-    std::fs::write(folder.join("leader.0.directory"), joined + "worker.0.0 5 2 -\nworker.0.1 5 2 -\n")
-        .unwrap();
+    std::fs::write(dir.join("leader.0.directory"), joined + "worker.0.0 5 2 -\nworker.0.1 5 2 -\n").unwrap();
 
-    let (own, elsewhere) = (folder.join("worker.1.0"), folder.join("elsewhere"));
+    let (own, elsewhere) = (dir.join("worker.1.0"), dir.join("elsewhere"));
     std::fs::rename(&own, &elsewhere).unwrap();
     let error = rescale(works::protocol(), &after, "worker", 3).expect_err("one is on another machine");
     assert!(error.to_string().contains("has no data directory of worker.1.0") && !own.exists(), "{error}");
@@ -371,16 +370,16 @@ fn new_partitions_have_joined_or_left_with_their_instance() {
     let present: Vec<String> = after.present_nodes().into_iter().map(|node| after.node_name(node)).collect();
     let workers: Vec<&str> = present.iter().filter_map(|name| name.strip_prefix("worker.")).collect();
     assert_eq!(workers, ["1.0", "1.1", "1.2", "2.0", "2.1", "2.2"]);
-    assert!(!folder.join("worker.0.1").exists(), "its rows lie by the old number");
+    assert!(!dir.join("worker.0.1").exists(), "its rows lie by the old number");
 }
 
-/// The arbiter's name may change with the partitions, and a node may leave an arbiter only when nothing is left to
-/// decide.
+/// The fencing coordinator's name may change with the partitions, and a node may leave a fencing coordinator only when
+/// nothing is left to decide.
 #[test]
 fn rows_move_only_if_none_can_have_been_fenced() {
     use anabranch::rescale::rescale;
-    let folder = TempDir::new("cut");
-    let mut cutting = deployment(2, 2).durable_in(&folder);
+    let dir = TempDir::new("cut");
+    let mut cutting = deployment(2, 2).durable_in(&dir);
     cutting.durability = anabranch::deploy::Durability::Speculative;
     cutting.syncs.cut_off = Some(Duration::from_secs(60));
     let start = |deployment: &Deployment| LocalCluster::start(protocol(), deployment.clone()).expect("start");
@@ -396,18 +395,18 @@ fn rows_move_only_if_none_can_have_been_fenced() {
     });
     cluster.stop();
     rescale(works::protocol(), &cutting, "worker", 3).expect("rescaled");
-    start(&deployment(2, 3).durable_in(&folder)).stop();
+    start(&deployment(2, 3).durable_in(&dir)).stop();
 }
 
 #[test]
 fn tables_without_routing_are_not_guessed_about() {
     use anabranch::rescale::rescale;
-    let folder = TempDir::new("unrouted");
+    let dir = TempDir::new("unrouted");
     let deployment =
-        Deployment::local(unrouted::protocol(), &[1]).with_partitions("store", 2).durable_in(&folder);
+        Deployment::local(unrouted::protocol(), &[1]).with_partitions("store", 2).durable_in(&dir);
     // Empty tables need no routing.
     assert_eq!(rescale(unrouted::protocol(), &deployment, "store", 3).expect("empty").moved, 0);
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&dir);
     let protocol: Arc<dyn Protocol> = Arc::new(unrouted::protocol());
     let cluster = LocalCluster::start(protocol, deployment.clone()).expect("start");
     runtime().block_on(async {
@@ -425,8 +424,11 @@ fn tables_without_routing_are_not_guessed_about() {
 #[test]
 fn fingerprints_know_how_a_protocol_is_scaled() {
     let text = works::protocol().text();
-    for said in ["role counter of leader, partitioned;", "to counter routed to all;", "routed by work;"] {
-        assert!(text.contains(said), "{said} is part of the text that the fingerprint hashes:\n{text}");
+    for expected in ["role counter of leader, partitioned;", "to counter routed to all;", "routed by work;"] {
+        assert!(
+            text.contains(expected),
+            "{expected} is part of the text that the fingerprint hashes:\n{text}"
+        );
     }
     let infos = works::protocol().role_infos();
     assert_eq!(
@@ -488,22 +490,22 @@ fn renumbered_nodes_generate_no_duplicate_ids() {
 fn nodes_keep_their_numbers_while_a_wal_depends_on_others() {
     use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
     use anabranch::core::session::points::Point;
-    let folder = TempDir::new("numbers");
+    let dir = TempDir::new("numbers");
     let with = |counters| Deployment {
         durability: anabranch::deploy::Durability::Speculative,
-        ..deployment(counters, 2).durable_in(&folder)
+        ..deployment(counters, 2).durable_in(&dir)
     };
     let start = |counters| LocalCluster::start(protocol(), with(counters)).map(drop);
     start(1).expect("start");
     start(2).expect("all have stopped gracefully");
 
     let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
-    let disk = anabranch::storage::FsDisk::open(&folder.join(&node)).expect("it has run");
+    let disk = anabranch::storage::FsDisk::open(&dir.join(&node)).expect("it has run");
     let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
     let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
     let (mut batch, mut record) = (log.batch(), Vec::new());
     push_note(&mut record, &Note::On(Point { node: 7, incarnation: 2, record: 500 }.into()));
-    batch.push(recovered.tick + 1, &mut record, log.stable());
+    batch.push(recovered.tick + 1, &mut record, log.durable());
     log.commit(&batch).and_then(|_| log.close()).expect("written");
 
     let rescaled = anabranch::rescale::rescale(works::protocol(), &with(2), "counter", 3);
@@ -535,9 +537,9 @@ mod unfit {
 fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
     use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
     use anabranch::core::session::points::Point;
-    let folder = TempDir::new("cut-numbers");
+    let dir = TempDir::new("cut-numbers");
     let with = |counters| {
-        let mut cutting = deployment(counters, 2).durable_in(&folder);
+        let mut cutting = deployment(counters, 2).durable_in(&dir);
         cutting.durability = anabranch::deploy::Durability::Speculative;
         cutting.syncs.cut_off = Some(Duration::from_secs(60));
         cutting
@@ -545,20 +547,20 @@ fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
     let refused =
         |protocol| LocalCluster::start(protocol, with(3)).map(drop).expect_err("refused").to_string();
     for settled in [false, true] {
-        let _ = std::fs::remove_dir_all(&folder);
+        let _ = std::fs::remove_dir_all(&dir);
         LocalCluster::start(protocol(), with(2)).expect("start").stop();
 
         let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
-        let disk = anabranch::storage::FsDisk::open(&folder.join(&node)).expect("it has run");
+        let disk = anabranch::storage::FsDisk::open(&dir.join(&node)).expect("it has run");
         let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
         let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
         let (mut batch, mut record) = (log.batch(), Vec::new());
         push_note(&mut record, &Note::On(Point { node: 7, incarnation: 1, record: 1 }.into()));
-        batch.push(recovered.tick + 1, &mut record, log.stable());
-        batch.push(recovered.tick + 2, &mut Vec::new(), log.stable());
+        batch.push(recovered.tick + 1, &mut record, log.durable());
+        batch.push(recovered.tick + 2, &mut Vec::new(), log.durable());
         log.commit(&batch).expect("written");
         if settled {
-            log.settle(log.stable()).expect("written");
+            log.settle(log.durable()).expect("written");
         }
         log.close().expect("written");
 
@@ -566,7 +568,7 @@ fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
             let error = refused(Arc::new(unfit::works::protocol()));
             assert!(error.contains("`kept`"), "{error}");
             LocalCluster::start(protocol(), with(3)).expect("start").stop();
-            assert!(!folder.join("worker.0.0/renumbering").exists());
+            assert!(!dir.join("worker.0.0/renumbering").exists());
         } else {
             let error = refused(protocol());
             assert!(error.contains("depend on changes that other nodes may have lost"), "{error}");

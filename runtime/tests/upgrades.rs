@@ -372,10 +372,10 @@ fn the_clones_of_a_state_machine_keep_only_their_own_keys() {
     assert_eq!(submit_all(protocol, &one), Ok(0));
     rescale(protocol, &one, "store", 4).unwrap();
     let stored = |partition| {
-        let seat = four.find_seat(&format!("store.0.{partition}")).unwrap();
+        let position = four.find_node(&format!("store.0.{partition}")).unwrap();
         let (mut disk, mut node) = (
-            anabranch::storage::FsDisk::open(&four.node_dir(seat)).unwrap(),
-            protocol.node(anabranch::core::node::Setup::first(four.layout(), seat)),
+            anabranch::storage::FsDisk::open(&four.node_dir(position)).unwrap(),
+            protocol.node(anabranch::core::node::Setup::first(four.layout(), position)),
         );
         let identity = anabranch::core::log::owner(&mut disk).unwrap();
         let recovered = anabranch::core::log::read(&mut disk, &identity).unwrap();

@@ -85,11 +85,11 @@ impl World {
     }
     fn of(protocol: &'static dyn Protocol, params: &[(&str, i128)]) -> World {
         let layout = Arc::new(Layout::of(&[1]));
-        let seat = layout.seat(NodeIndex(0)).expect("the only node");
+        let position = layout.position(NodeIndex(0)).expect("the only node");
         let params = params.iter().map(|(name, n)| (name.to_string(), Value::Int(*n))).collect();
         World {
             protocol,
-            node: protocol.node(Setup { params, ..Setup::first(layout, seat) }),
+            node: protocol.node(Setup { params, ..Setup::first(layout, position) }),
             now_ms: 0,
             asked: 0,
         }
@@ -250,8 +250,8 @@ fn a_deleted_group_is_scanned_once() {
     let script = format!(
         "> deploy node=1\n> request fill(1, {ROWS}) at node.0\n> request begin(2) at node.0\n> request begin(1) at node.0\n"
     );
-    let told = anabranch::transcript::run(rounds::protocol(), &script).expect("it runs");
-    assert!(told.ends_with("reply r3 (0)\n"), "{told}");
+    let output = anabranch::transcript::run(rounds::protocol(), &script).expect("it runs");
+    assert!(output.ends_with("reply r3 (0)\n"), "{output}");
     let copies = COPIES.load(Ordering::Relaxed);
     assert!(copies < 50 * ROWS, "{copies}");
 }
@@ -280,9 +280,10 @@ anabranch::protocol! {
 
 #[test]
 fn params_texts_and_the_addresses_of_another_protocol() {
-    let told = anabranch::transcript::run(texts::protocol(), "> deploy node=1\n> request say(1) at node.0\n")
-        .expect("it runs");
-    assert!(told.contains(r#"[("hi", Some("one")), ("hi", Some("two")), ("hifirst", None)]"#), "{told}");
+    let output =
+        anabranch::transcript::run(texts::protocol(), "> deploy node=1\n> request say(1) at node.0\n")
+            .expect("it runs");
+    assert!(output.contains(r#"[("hi", Some("one")), ("hi", Some("two")), ("hifirst", None)]"#), "{output}");
 }
 
 anabranch::protocol! {
@@ -512,8 +513,8 @@ fn an_old_row_is_found_by_its_key_however_many_have_changed() {
     let script = format!(
         "> deploy node=1\n> request raise({KEYS}, 1) at node.0\n> request raise({KEYS}, 2) at node.0\n"
     );
-    let told = anabranch::transcript::run(rising::protocol(), &script).expect("it runs");
-    assert!(told.contains(&format!("reply r2 ({KEYS})")), "{told}");
+    let output = anabranch::transcript::run(rising::protocol(), &script).expect("it runs");
+    assert!(output.contains(&format!("reply r2 ({KEYS})")), "{output}");
     let compared = COMPARED.load(Ordering::Relaxed);
     assert!(compared < 200 * KEYS, "{compared}");
 }
@@ -541,8 +542,8 @@ fn a_transcript_shows_a_view_of_which_a_deployed_node_keeps_no_rows() {
     let script = format!(
         "> deploy node=1\n> request put(7) at node.0\n{show}> crash node.0\n> restart node.0\n{show}"
     );
-    let told = anabranch::transcript::run(lagging::protocol(), &script).expect("it runs");
-    assert_eq!(told.matches("  behind(7, node.0)\n").count(), 2, "{told}");
+    let output = anabranch::transcript::run(lagging::protocol(), &script).expect("it runs");
+    assert_eq!(output.matches("  behind(7, node.0)\n").count(), 2, "{output}");
 }
 
 anabranch::protocol! {

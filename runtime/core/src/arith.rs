@@ -283,7 +283,7 @@ impl<A> Passes for &One<'_, A> {}
 
 /// Unless `has_value`, records a fault and replaces the operand `right` with `by`.
 #[inline(always)]
-fn look<B: Operand>(has_value: bool, right: &mut B, by: &'static B::Int, fault: &Fault) {
+fn guard<B: Operand>(has_value: bool, right: &mut B, by: &'static B::Int, fault: &Fault) {
     if !has_value {
         fault.note();
         right.put(by);
@@ -293,29 +293,29 @@ fn look<B: Operand>(has_value: bool, right: &mut B, by: &'static B::Int, fault: 
 impl<A: Operand, B: Operand<Int = A::Int>> Checks for Two<'_, A, B> {
     #[inline(always)]
     fn may_add(self, fault: &Fault) {
-        look(self.0.int().adds(self.1.int()), self.1, A::Int::ZERO, fault);
+        guard(self.0.int().adds(self.1.int()), self.1, A::Int::ZERO, fault);
     }
     #[inline(always)]
     fn may_sub(self, fault: &Fault) {
-        look(self.0.int().subtracts(self.1.int()), self.1, A::Int::ZERO, fault);
+        guard(self.0.int().subtracts(self.1.int()), self.1, A::Int::ZERO, fault);
     }
     #[inline(always)]
     fn may_mul(self, fault: &Fault) {
-        look(self.0.int().multiplies(self.1.int()), self.1, A::Int::ZERO, fault);
+        guard(self.0.int().multiplies(self.1.int()), self.1, A::Int::ZERO, fault);
     }
     #[inline(always)]
     fn may_div(self, fault: &Fault) {
-        look(self.0.int().divides(self.1.int()), self.1, A::Int::ONE, fault);
+        guard(self.0.int().divides(self.1.int()), self.1, A::Int::ONE, fault);
     }
     #[inline(always)]
     fn may_align(self, fault: &Fault) {
-        look(self.0.int().aligns(self.1.int()), self.1, A::Int::ONE, fault);
+        guard(self.0.int().aligns(self.1.int()), self.1, A::Int::ONE, fault);
     }
 }
 impl<A: Operand> Checks for One<'_, A> {
     #[inline(always)]
     fn may_neg(self, fault: &Fault) {
-        look(self.0.int().negates(), self.0, A::Int::ZERO, fault);
+        guard(self.0.int().negates(), self.0, A::Int::ZERO, fault);
     }
 }
 
@@ -335,15 +335,15 @@ impl Checks for Two<'_, Duration, Duration> {
 }
 impl Checks for Two<'_, Duration, u32> {
     fn may_mul(self, fault: &Fault) {
-        look(self.0.checked_mul(*self.1).is_some(), self.1, u32::ZERO, fault);
+        guard(self.0.checked_mul(*self.1).is_some(), self.1, u32::ZERO, fault);
     }
     fn may_div(self, fault: &Fault) {
-        look(*self.1 != 0, self.1, u32::ONE, fault);
+        guard(*self.1 != 0, self.1, u32::ONE, fault);
     }
 }
 impl Checks for Two<'_, u32, Duration> {
     fn may_mul(self, fault: &Fault) {
-        look(self.1.checked_mul(*self.0).is_some(), self.0, u32::ZERO, fault);
+        guard(self.1.checked_mul(*self.0).is_some(), self.0, u32::ZERO, fault);
     }
 }
 
@@ -355,7 +355,7 @@ pub trait Shifts: Sized {
 impl<A: Operand, B: Operand> Shifts for Two<'_, A, B> {
     #[inline(always)]
     fn may_shift(self, fault: &Fault) {
-        look(A::Int::shifts(self.1.int().bits()), self.1, B::Int::ZERO, fault);
+        guard(A::Int::shifts(self.1.int().bits()), self.1, B::Int::ZERO, fault);
     }
 }
 /// Checks `pow`.
@@ -365,7 +365,7 @@ pub trait Powers: Sized {
 }
 impl<A: Operand> Powers for Two<'_, A, u32> {
     fn may_pow(self, fault: &Fault) {
-        look(self.0.int().powers(*self.1), self.1, u32::ZERO, fault);
+        guard(self.0.int().powers(*self.1), self.1, u32::ZERO, fault);
     }
 }
 /// Checks the bounds of `c[i]` and `c[a..b]`.

@@ -68,13 +68,13 @@ impl Layout {
     pub fn first(&self, role: u16) -> u32 {
         self.roles[..usize::from(role)].iter().map(|r| r.instances * r.partitions).sum()
     }
-    /// The index of the node at `seat`.
-    pub fn index(&self, seat: NodePosition) -> NodeIndex {
-        let partitions = self.roles[usize::from(seat.role)].partitions;
-        NodeIndex(self.first(seat.role) + seat.instance * partitions + seat.partition)
+    /// The index of the node at `position`.
+    pub fn index(&self, position: NodePosition) -> NodeIndex {
+        let partitions = self.roles[usize::from(position.role)].partitions;
+        NodeIndex(self.first(position.role) + position.instance * partitions + position.partition)
     }
     /// The position of the node with `index`, or `None` if the index is out of range.
-    pub fn seat(&self, index: NodeIndex) -> Option<NodePosition> {
+    pub fn position(&self, index: NodeIndex) -> Option<NodePosition> {
         let mut rest = index.0;
         for (role, size) in self.roles.iter().enumerate() {
             let nodes = size.instances * size.partitions;
@@ -100,11 +100,12 @@ impl Layout {
             _ => Ok(()),
         }
     }
-    /// The name of the node at `seat`, such as `participant.2`. It includes the partition only if there are several.
-    pub fn seat_name(&self, role: &str, seat: NodePosition) -> String {
-        match self.roles[usize::from(seat.role)].partitions {
-            1 => format!("{role}.{}", seat.instance),
-            _ => format!("{role}.{}.{}", seat.instance, seat.partition),
+    /// The name of the node at `position`, such as `participant.2`. It includes the partition only if there are
+    /// several.
+    pub fn node_name(&self, role: &str, position: NodePosition) -> String {
+        match self.roles[usize::from(position.role)].partitions {
+            1 => format!("{role}.{}", position.instance),
+            _ => format!("{role}.{}.{}", position.instance, position.partition),
         }
     }
 }
@@ -131,7 +132,7 @@ pub struct Setup {
     /// The whole deployment's layout.
     pub layout: Arc<Layout>,
     /// Which node this is.
-    pub seat: NodePosition,
+    pub position: NodePosition,
     /// Deployment parameters by name; absent ones take their default. Integers given for a `Duration` are milliseconds.
     pub params: BTreeMap<String, Value>,
     /// Starts at 1 and increases with each restart. It is the argument of `start`.
@@ -144,10 +145,10 @@ pub struct Setup {
 
 impl Setup {
     /// The setup for a node's first incarnation, with default parameters.
-    pub fn first(layout: Arc<Layout>, seat: NodePosition) -> Setup {
+    pub fn first(layout: Arc<Layout>, position: NodePosition) -> Setup {
         Setup {
             layout,
-            seat,
+            position,
             params: BTreeMap::new(),
             incarnation: 1,
             replaced: false,
@@ -306,8 +307,8 @@ pub trait Node: Send {
     fn restore(&mut self, snapshot: SnapshotChunks) -> Result<(), WireError> {
         self.replay(&mut Reader::new(&snapshot.whole()))
     }
-    /// For [`SnapshotChunks::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is not such
-    /// a part.
+    /// For [`SnapshotChunks::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is
+    /// not such a part.
     fn load_part(&mut self, _tag: u64, _part: &Part) -> bool {
         false
     }
@@ -355,8 +356,8 @@ pub trait Node: Send {
     /// At most `most` rows of a relation, after the first `skip`. The order is arbitrary, but fixed until the next
     /// tick. Skipped rows cost almost nothing.
     fn some_rows(&self, relation: &str, skip: usize, most: usize) -> Option<Vec<Value>>;
-    /// Facts of the last tick, for comparison with an interpreter: every event and state relation that has rows, by name,
-    /// as it was at the tick's fixpoint. Only kept when [`Node::trace`] was called.
+    /// Facts of the last tick, for comparison with an interpreter: every event and state relation that has rows, by
+    /// name, as it was at the tick's fixpoint. Only kept when [`Node::trace`] was called.
     fn facts(&self) -> BTreeMap<&'static str, Vec<Value>>;
     /// Starts or stops keeping [`Node::facts`].
     fn trace(&mut self, on: bool);
@@ -395,7 +396,8 @@ pub trait Protocol: Send + Sync {
         let plain = RoleInfo { whole: None, partitioned: false, shares_fate: false };
         vec![plain; self.roles().len()]
     }
-    /// Whether it is declared `sharded`. The partitions with one number then form a *shard*: an independent copy of the protocol.
+    /// Whether it is declared `sharded`. The partitions with one number then form a *shard*: an independent copy of the
+    /// protocol.
     fn is_sharded(&self) -> bool {
         false
     }
@@ -542,9 +544,11 @@ pub fn votes(protocol: &dyn Protocol, role: u16) -> bool {
 pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
     let mut groups: BTreeMap<(u16, u32), Vec<NodeIndex>> = BTreeMap::new();
     for node in (0..layout.nodes()).map(NodeIndex) {
-        let Some(seat) = layout.seat(node) else { continue };
-        let Some(role) = roles.get(usize::from(seat.role)).filter(|role| role.shares_fate) else { continue };
-        groups.entry((role.whole.unwrap_or(seat.role), seat.instance)).or_default().push(node);
+        let Some(position) = layout.position(node) else { continue };
+        let Some(role) = roles.get(usize::from(position.role)).filter(|role| role.shares_fate) else {
+            continue;
+        };
+        groups.entry((role.whole.unwrap_or(position.role), position.instance)).or_default().push(node);
     }
     let mut groups: Vec<_> = groups.into_values().filter(|group| group.len() > 1).collect();
     groups.sort();
@@ -843,7 +847,7 @@ pub struct Env {
     /// The layout.
     pub layout: Arc<Layout>,
     /// The node's position, which gives the value of `me`.
-    pub seat: NodePosition,
+    pub position: NodePosition,
     /// All parameters, defaults filled in.
     pub params: BTreeMap<String, Value>,
 }

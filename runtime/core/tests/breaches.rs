@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    fn seat_changes(&mut self) {
+    fn change_members(&mut self) {
         let node = self.rng.below(NODES.into()) as u32;
         match self.rng.below(16) {
             0 if self.leaving.is_none() => {
@@ -244,7 +244,7 @@ impl World {
         let most = if all { u64::MAX } else { 1 + self.rng.below(4) };
         let desk = &mut self.town.host(node).outside;
         let last = desk.log.as_ref().map_or(0, |log| log.len() as u64);
-        desk.stable = desk.stable.saturating_add(most).min(last);
+        desk.durable = desk.durable.saturating_add(most).min(last);
     }
 
     fn ask(&mut self, client: usize, front: u32) {
@@ -252,13 +252,13 @@ impl World {
         let (now, number) = (self.town.now, self.next);
         self.next += 1;
         self.asked.0.extend((front == 0).then_some(number));
-        let patience = Duration::from_secs(30);
-        self.town.clients[client].submit(ASK, &number.to_le_bytes(), route, number, patience, now);
+        let timeout = Duration::from_secs(30);
+        self.town.clients[client].submit(ASK, &number.to_le_bytes(), route, number, timeout, now);
     }
 
     fn happens(&mut self) {
         if self.directories.is_some() {
-            self.seat_changes();
+            self.change_members();
         }
         let node = self.rng.below(NODES.into()) as u32;
         match self.rng.below(40) {
@@ -331,8 +331,8 @@ impl World {
         }
         let (mut one, other, back) = (self.noted(0), self.noted(1), self.noted(BACK));
         one.extend(&self.asked.0[..self.asked.1]);
-        let told = |n: &&u64| !back.contains(n) || !one.contains(n) && !other.contains(n);
-        let wrong = if let Some(lost) = self.answered.iter().find(told) {
+        let is_lost = |n: &&u64| !back.contains(n) || !one.contains(n) && !other.contains(n);
+        let wrong = if let Some(lost) = self.answered.iter().find(is_lost) {
             Some(format!("{lost} was answered, and is lost"))
         } else if let Some(odd) = back.iter().find(|n| !one.contains(n) && !other.contains(n)) {
             Some(format!("the back has {odd}, which no front knows"))

@@ -49,7 +49,7 @@ fn a_slow_disk_holds_the_others_up_for_some_seconds() {
     let asked = town.now;
     town.clients[client].submit(ASK, b"still there?", None, 0, Duration::from_secs(60), asked);
     while town.clients[client].done.is_empty() {
-        town.hosts[1].1.outside.stable += 1;
+        town.hosts[1].1.outside.durable += 1;
         town.pass(10);
     }
     let after = town.now - asked;
@@ -128,7 +128,7 @@ fn a_contested_node_waits_for_its_log() {
 /// Of two processes with the same incarnation, the first stays. A later incarnation takes over, and the earlier one
 /// exits.
 #[test]
-fn a_node_that_runs_twice_is_told() {
+fn a_node_that_runs_twice_is_notified() {
     let mut town = echo(&[1, 1]);
     town.pass(50);
     town.start(1, 1, 999);
@@ -180,7 +180,7 @@ fn a_second_start_as_incarnation_one_is_detected() {
     }
 }
 
-/// A node with another arbiter, or without a WAL, could roll back what others consider committed.
+/// A node with another fencing coordinator, or without a WAL, could roll back what others consider committed.
 #[test]
 fn nodes_that_differ_in_durability_do_not_talk() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
@@ -209,7 +209,7 @@ fn contradictory_stream_positions_force_a_restart() {
         layout: layout_hash(&town.layout),
         durability: 0,
         at: 0,
-        seat: Default::default(),
+        slot: Default::default(),
         extent: Default::default(),
         from: Dialler::Node(1),
         to: 0,
@@ -267,7 +267,7 @@ fn stale_handshakes_change_nothing() {
 
 /// State machines expire sessions by the time in request numbers, so no client may advance that time.
 #[test]
-fn a_client_whose_clock_is_far_off_is_told_so() {
+fn a_client_whose_clock_is_far_off_gets_an_error() {
     let minutes = |n: u64| Duration::from_secs(60 * n);
     for (clock, refusal) in [(56, None), (64, None), (66, Some("s ahead of")), (54, Some("s behind"))] {
         let protocol = Mock { text: "machine m", resend: true, ..Mock::new(Echo, &["front", "back"]) };
@@ -330,7 +330,8 @@ fn the_numbers_of_a_client_that_is_never_idle_keep_up_with_the_time() {
 #[test]
 fn ids_differ_beyond_forty_bits() {
     let layout = std::sync::Arc::new(Layout::of(&[1]));
-    let mut minter = Minter::new(&Setup::first(layout.clone(), layout.seat(NodeIndex(0)).expect("a node")));
+    let mut minter =
+        Minter::new(&Setup::first(layout.clone(), layout.position(NodeIndex(0)).expect("a node")));
     let first = minter.unique(0, 0, 0, |_| {});
     minter.skip(1 << 40);
     let later = minter.unique_again(0, 0, 0, |_| {});
@@ -401,7 +402,7 @@ fn tool(town: &mut Town) -> town::Pipe {
         layout: layout_hash(&town.layout),
         durability: 0,
         at: 0,
-        seat: Default::default(),
+        slot: Default::default(),
         extent: Default::default(),
         from: Dialler::Tool,
         to: 0,
@@ -461,10 +462,10 @@ fn a_node_that_does_not_read_holds_up_only_its_own_requests() {
     let client = town.client(7);
     town.pass(100);
     town.still.push(0);
-    let ask = |town: &mut Town, node: u32, token: u64, patience_ms: u64| {
+    let ask = |town: &mut Town, node: u32, token: u64, timeout_ms: u64| {
         let route = (0..).find(|&route| instance_of(route, 2) == node).map(u64::from);
-        let (now, patience) = (town.now, Duration::from_millis(patience_ms));
-        town.clients[client].submit(ASK, &vec![0; 900_000], route, token, patience, now);
+        let (now, timeout) = (town.now, Duration::from_millis(timeout_ms));
+        town.clients[client].submit(ASK, &vec![0; 900_000], route, token, timeout, now);
     };
     (0..8).for_each(|token| ask(&mut town, 0, token, 60_000));
     ask(&mut town, 0, 8, 50);
@@ -759,16 +760,16 @@ fn a_slow_node_is_not_waited_for_in_each_incarnation() {
     let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
     (town.limits.pressure_bytes, town.limits.batch_bytes, town.node_room) = (500_000, 1000, 1000);
     town.start(0, 1, 100);
-    for (life, after, waited_for) in [(1, 0, true), (2, 0, false), (3, 61_000, true)] {
+    for (incarnation, after, waited_for) in [(1, 0, true), (2, 0, false), (3, 61_000, true)] {
         town.pass(after);
-        town.start(1, life, 200 + life);
+        town.start(1, incarnation, 200 + incarnation);
         town.pass(1500);
         for number in 0..3 {
-            town.host(0).ask(ASK, Req { session: life, number }, b"ten bytes!").expect("a request");
+            town.host(0).ask(ASK, Req { session: incarnation, number }, b"ten bytes!").expect("a request");
         }
         let before = town.host(0).counted().pressed_rounds;
         town.pass(50);
-        assert_eq!(town.host(0).counted().pressed_rounds > before, waited_for, "life {life}");
+        assert_eq!(town.host(0).counted().pressed_rounds > before, waited_for, "life {incarnation}");
         town.kill(1);
         town.pass(50);
     }

@@ -53,10 +53,10 @@ fn state(recovered: &Recovered) -> State {
 #[derive(Default)]
 struct Model {
     history: State,
-    stable: usize,
+    durable: usize,
     incarnation: u64,
     cuts: u64,
-    lives: u64,
+    incarnations: u64,
     snapshots: u64,
     /// Snapshots that failed to be written.
     abandoned: u64,
@@ -83,16 +83,16 @@ fn live(disk: &SimDisk, model: &mut Model, rng: &mut Rng) -> Result<(), String> 
     if !model.history.starts_with(&found) {
         return Err(format!("{} records are no prefix of the {} written", found.len(), model.history.len()));
     }
-    if found.len() < model.stable {
-        return Err(format!("{} records found, {} were stable", found.len(), model.stable));
+    if found.len() < model.durable {
+        return Err(format!("{} records found, {} were stable", found.len(), model.durable));
     }
     if recovered.incarnation <= model.incarnation {
         return Err(format!("incarnation {} after {}", recovered.incarnation, model.incarnation));
     }
     model.history.truncate(found.len());
-    model.stable = found.len();
+    model.durable = found.len();
     model.incarnation = recovered.incarnation;
-    model.lives += 1;
+    model.incarnations += 1;
     model.cuts += u64::from(recovered.cut.is_some());
     let mut batch = log.batch();
     let mut beside = None;
@@ -104,9 +104,9 @@ fn live(disk: &SimDisk, model: &mut Model, rng: &mut Rng) -> Result<(), String> 
         // A background snapshot, written while the WAL continues.
         match beside.take() {
             None if rng.below(6) == 0 => {
-                let covered = &model.history[..model.stable];
+                let covered = &model.history[..model.durable];
                 let tick = covered.last().map_or(0, |(tick, _)| *tick);
-                beside = Some((log.begin_snapshot(log.stable(), tick), image(covered)));
+                beside = Some((log.begin_snapshot(log.durable(), tick), image(covered)));
             }
             Some((snapshot, image)) if rng.below(3) == 0 => {
                 if snapshot.write(&mut disk.clone(), |put| image.chunks(50).for_each(put)).is_err() {
@@ -124,20 +124,20 @@ fn live(disk: &SimDisk, model: &mut Model, rng: &mut Rng) -> Result<(), String> 
                 return crashed(error);
             }
             // The snapshot covers everything, and is durable.
-            model.stable = model.history.len();
+            model.durable = model.history.len();
             model.snapshots += 1;
         }
         for _ in 0..rng.below(5) {
             let tick = model.history.len() as u64 + 100;
             let mut body = vec![catalog];
             body.extend((0..rng.below(70)).map(|_| rng.below(256) as u8));
-            batch.push(tick, &mut body.clone(), log.stable());
+            batch.push(tick, &mut body.clone(), log.durable());
             model.history.push((tick, body));
         }
         if let Err(error) = log.commit(&batch) {
             return crashed(error);
         }
-        model.stable = model.history.len();
+        model.durable = model.history.len();
         batch.clear();
         if rng.below(3) > 0 {
             log.mark();
@@ -149,7 +149,7 @@ fn live(disk: &SimDisk, model: &mut Model, rng: &mut Rng) -> Result<(), String> 
     Ok(())
 }
 
-fn lives(seed: u64) -> Model {
+fn crash_repeatedly(seed: u64) -> Model {
     let disk = SimDisk::new();
     let mut rng = Rng(seed);
     let mut model = Model::default();
@@ -168,12 +168,12 @@ fn lives(seed: u64) -> Model {
 fn every_crash_leaves_a_prefix_with_all_durable_records() {
     let (mut cuts, mut records, mut snapshots, mut abandoned, mut starts) = (0, 0, 0, 0, 0);
     for seed in 0..8000 {
-        let model = lives(seed);
+        let model = crash_repeatedly(seed);
         cuts += model.cuts;
-        records += model.stable;
+        records += model.durable;
         snapshots += model.snapshots;
         abandoned += model.abandoned;
-        starts += model.lives;
+        starts += model.incarnations;
     }
     // Check that the test exercised these cases.
     assert!(cuts > 200, "{cuts} torn tails");
@@ -194,7 +194,7 @@ fn written(seed: u64, mark: bool, close: bool) -> (SimDisk, State, usize) {
         provable = history.len();
         for _ in 0..1 + rng.below(3) {
             let body: Vec<u8> = (0..rng.below(60)).map(|_| rng.below(256) as u8).collect();
-            batch.push(round, &mut body.clone(), log.stable());
+            batch.push(round, &mut body.clone(), log.durable());
             history.push((round, body));
         }
         log.commit(&batch).expect("commit");
@@ -250,7 +250,7 @@ fn corruption_in_the_middle_names_segment_and_offset() {
     let (_, mut log) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("a new log");
     let mut batch = log.batch();
     for tick in 1..=3 {
-        batch.push(tick, &mut b"sixteen bytes...".to_vec(), log.stable());
+        batch.push(tick, &mut b"sixteen bytes...".to_vec(), log.durable());
         log.commit(&batch).expect("commit");
         batch.clear();
     }
@@ -302,8 +302,8 @@ fn killed(mark: bool) -> (SimDisk, usize) {
     let mut begin = 0;
     for group in 0..2 {
         begin = disk.sizes()[0].1;
-        batch.push(2 * group, &mut b"acknowledged".to_vec(), log.stable());
-        batch.push(2 * group + 1, &mut b"acknowledged too".to_vec(), log.stable());
+        batch.push(2 * group, &mut b"acknowledged".to_vec(), log.durable());
+        batch.push(2 * group + 1, &mut b"acknowledged too".to_vec(), log.durable());
         log.commit(&batch).expect("commit");
         batch.clear();
         if mark {
@@ -395,13 +395,13 @@ fn a_node_counts_as_replaced_until_it_logs_a_change() {
     assert_eq!(is_new(&mut disk.clone()), Ok(true));
     claim(&mut disk.clone(), &identity(), 70, true).expect("claimed");
     assert_eq!((is_new(&mut disk.clone()), incarnation(&mut disk.clone())), (Ok(false), 70));
-    for life in 71..74 {
+    for incarnation in 71..74 {
         let (recovered, mut log) = Log::open(disk.clone(), &identity(), SMALL).expect("opens");
-        assert_eq!((recovered.incarnation, recovered.replaced), (life, life < 73));
+        assert_eq!((recovered.incarnation, recovered.replaced), (incarnation, incarnation < 73));
         assert_eq!(recovered.ends[0], (70, anabranch_core::session::points::ALL_RECORDS));
-        if life == 72 {
+        if incarnation == 72 {
             let mut batch = log.batch();
-            batch.push(1, &mut b"I know what I promised".to_vec(), log.stable());
+            batch.push(1, &mut b"I know what I promised".to_vec(), log.durable());
             log.commit(&batch).expect("commit");
         }
     }
@@ -419,7 +419,7 @@ fn a_node_counts_as_replaced_again_after_its_changes_are_discarded() {
         push_note(&mut void, &Note::Void(1));
         let commit = |log: &mut Log<SimDisk>, record| {
             let mut batch = log.batch();
-            batch.push(1, record, log.stable());
+            batch.push(1, record, log.durable());
             log.commit(&batch).expect("commit");
         };
         commit(&mut open().1, &mut changes);
@@ -449,7 +449,7 @@ fn a_stored_value_is_no_record() {
     let (_, mut log) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("a new log");
     let mut batch = log.batch();
     for tick in 1..=2 {
-        batch.push(tick, &mut forged.bytes().to_vec(), log.stable());
+        batch.push(tick, &mut forged.bytes().to_vec(), log.durable());
         log.commit(&batch).expect("commit");
         batch.clear();
     }
@@ -466,7 +466,7 @@ fn records_cached_after_a_failed_sync_are_rewritten() {
         let disk = SimDisk::new();
         let (_, mut log) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("a new log");
         let mut batch = log.batch();
-        batch.push(1, &mut b"promised".to_vec(), log.stable());
+        batch.push(1, &mut b"promised".to_vec(), log.durable());
         disk.fail_sync(0, seed);
         log.commit(&batch).expect_err("the sync failed");
         drop(log);
@@ -481,7 +481,7 @@ fn records_cached_after_a_failed_sync_are_rewritten() {
 }
 
 #[test]
-fn a_full_disk_stops_the_log_and_loses_nothing_stable() {
+fn a_full_disk_stops_the_log_and_loses_nothing_durable() {
     for room in 0..400 {
         let disk = SimDisk::new();
         let options = reserving(&mut Rng(room as u64));
@@ -489,11 +489,11 @@ fn a_full_disk_stops_the_log_and_loses_nothing_stable() {
         let used: usize = disk.sizes().iter().map(|(_, size)| size).sum();
         disk.limit(Some(used + room));
         let mut batch = log.batch();
-        let mut stable = 0;
+        let mut durable = 0;
         let error = loop {
-            batch.push(1, &mut vec![7; 30], log.stable());
+            batch.push(1, &mut vec![7; 30], log.durable());
             match log.commit(&batch) {
-                Ok(n) => stable = n,
+                Ok(n) => durable = n,
                 Err(error) => break error,
             }
             log.mark();
@@ -505,7 +505,7 @@ fn a_full_disk_stops_the_log_and_loses_nothing_stable() {
         disk.limit(None);
         disk.restart(Crash::Process);
         let (recovered, _) = Log::open(disk, &identity(), SMALL).expect("recovers");
-        assert_eq!(recovered.records.len() as u64, stable);
+        assert_eq!(recovered.records.len() as u64, durable);
     }
 }
 
@@ -517,7 +517,7 @@ fn most_groups_do_not_change_the_files_length() {
     let mut batch = log.batch();
     let mut lengths = std::collections::BTreeSet::new();
     for tick in 0..100 {
-        batch.push(tick, &mut vec![5; 18], log.stable());
+        batch.push(tick, &mut vec![5; 18], log.durable());
         log.commit(&batch).expect("commit");
         batch.clear();
         log.mark();
@@ -562,7 +562,7 @@ fn snapshots_free_what_they_cover() {
     let (_, mut log) = Log::open(disk.clone(), &identity(), SMALL).expect("a new log");
     let mut batch = log.batch();
     for round in 0..200 {
-        batch.push(round, &mut vec![1; 50], log.stable());
+        batch.push(round, &mut vec![1; 50], log.durable());
         log.commit(&batch).expect("commit");
         batch.clear();
         log.mark();
@@ -586,7 +586,7 @@ fn ends_are_updated_only_after_fenced_records_are_gone() {
         let (_, mut log) = open();
         for tick in 1..=8 {
             let mut batch = log.batch();
-            batch.push(tick, &mut vec![7; 60], log.stable());
+            batch.push(tick, &mut vec![7; 60], log.durable());
             log.commit(&batch).expect("room");
         }
         drop(log);
@@ -619,7 +619,7 @@ fn fencing_below_the_snapshot_leaves_a_valid_directory() {
     let (_, mut log) = open();
     for tick in 1..=7 {
         let mut batch = log.batch();
-        batch.push(tick, &mut vec![7; 60], log.stable());
+        batch.push(tick, &mut vec![7; 60], log.durable());
         log.commit(&batch).expect("room");
     }
     log.snapshot_at(5, 5, &[]).expect("room");

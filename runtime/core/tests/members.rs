@@ -49,7 +49,7 @@ fn spread() -> Town {
     town
 }
 
-fn tell(town: &mut Town, number: u64) {
+fn send_event(town: &mut Town, number: u64) {
     let (done, _) = town.ask(0, &number.to_le_bytes(), 1000).expect("an answer");
     assert!(done.outcome.is_ok(), "{done:?}");
     town.pass(20);
@@ -73,7 +73,7 @@ fn met(town: &mut Town, node: u32) -> usize {
 #[test]
 fn a_newcomer_is_let_in_and_hears_all_from_then_on() {
     let mut town = spread();
-    tell(&mut town, 1);
+    send_event(&mut town, 1);
     town.start(NEW, 1, 900);
     town.pass(1500);
     assert_eq!(met(&mut town, NEW), 0, "nobody has decided that it may");
@@ -89,7 +89,7 @@ fn a_newcomer_is_let_in_and_hears_all_from_then_on() {
         (town.clients[0].directory().address(NEW), town.clients[0].connected()),
         (at(3), Ok((true, true)))
     );
-    tell(&mut town, 2);
+    send_event(&mut town, 2);
     assert_eq!((kept(&mut town, 1), kept(&mut town, NEW)), (numbers(&[1, 2]), numbers(&[2])));
     assert!(town.ended.is_empty(), "{:?}", town.ended);
 }
@@ -101,7 +101,7 @@ fn a_removed_node_exits_and_cannot_rejoin_by_itself() {
     town.pass(200);
     assert_eq!(town.ended.len(), 1, "{:?}", town.ended);
     assert!(town.ended[0].0 == 2 && town.ended[0].1.contains("was removed"), "{:?}", town.ended);
-    tell(&mut town, 1);
+    send_event(&mut town, 1);
     assert_eq!(town.clients[0].connected(), Ok((true, true)));
     // Its service manager starts it again.
     town.start(2, 2, 200);
@@ -110,7 +110,7 @@ fn a_removed_node_exits_and_cannot_rejoin_by_itself() {
     town.host(1).change(2, at(2)).expect("its seat is empty");
     town.pass(1500);
     assert_eq!(met(&mut town, 2), 2);
-    tell(&mut town, 2);
+    send_event(&mut town, 2);
     assert_eq!(kept(&mut town, 2), numbers(&[2]));
 }
 
@@ -128,7 +128,7 @@ fn a_moved_node_needs_a_later_incarnation() {
     town.start(1, 2, 202);
     town.pass(1500);
     assert_eq!(met(&mut town, 1), 2);
-    tell(&mut town, 1);
+    send_event(&mut town, 1);
     assert_eq!(kept(&mut town, 1), numbers(&[1]));
 }
 
@@ -145,7 +145,7 @@ fn an_old_deployment_file_loses_nothing() {
     let others = std::mem::take(&mut town.hosts);
     town.pass(5);
     town.start(FRONT, 2, 300);
-    tell(&mut town, 1);
+    send_event(&mut town, 1);
     town.pass(1000);
     town.hosts.extend(others);
     town.pass(2500);
@@ -170,8 +170,8 @@ fn a_change_that_few_have_heard_of_does_not_undo_a_later_one() {
     town.kill(1);
     town.clients.clear();
     town.part(FRONT, 2);
-    for (told, port) in [(2, 8), (2, 9), (FRONT, 1)] {
-        town.host(told).change(1, at(port)).expect("it is there");
+    for (decider, port) in [(2, 8), (2, 9), (FRONT, 1)] {
+        town.host(decider).change(1, at(port)).expect("it is there");
         town.pass(100);
     }
     assert_eq!([FRONT, 2].map(|node| town.host(node).directory().address(1)), [at(1), at(9)]);
@@ -333,13 +333,13 @@ fn changes_settle_in_any_order() {
             (state >> 33) % below
         };
         let mut town = Town::new(Mock::new(Spread::default(), &["front", "back"]).shared(), &[1, 4]);
-        let mut lives = [0; 5];
+        let mut incarnations = [0; 5];
         let mut revive = |town: &mut Town| {
             for node in 0..5 {
                 if !town.hosts.iter().any(|(running, _)| *running == node) {
-                    lives[node as usize] += 1;
-                    let life = lives[node as usize];
-                    town.start(node, life, u64::from(node) << 32 | life);
+                    incarnations[node as usize] += 1;
+                    let incarnation = incarnations[node as usize];
+                    town.start(node, incarnation, u64::from(node) << 32 | incarnation);
                 }
             }
         };
@@ -349,11 +349,11 @@ fn changes_settle_in_any_order() {
         for _ in 0..12 {
             let there = |node: &u32| !town.hosts[0].1.directory().is_absent(*node);
             let members: Vec<u32> = (0..5).filter(there).collect();
-            let told = members[draw(members.len() as u64) as usize];
+            let decider = members[draw(members.len() as u64) as usize];
             // The front stays, and is the first of the hosts.
             let (node, port) = (1 + draw(4) as u32, draw(9) as u16);
             let address = if port < 4 { None } else { at(port) };
-            town.host(told).change(node, address).expect("there is a seat");
+            town.host(decider).change(node, address).expect("there is a seat");
             town.pass(draw(300));
             revive(&mut town);
         }
@@ -361,7 +361,7 @@ fn changes_settle_in_any_order() {
             town.pass(200);
             revive(&mut town);
         }
-        tell(&mut town, 1);
+        send_event(&mut town, 1);
         let directory = town.host(FRONT).directory().clone();
         let (members, gone): (Vec<u32>, Vec<u32>) = (0..5).partition(|&node| !directory.is_absent(node));
         for &node in &members {
@@ -391,13 +391,13 @@ fn nothing_is_lost_between_nodes_that_share_fate_and_join_one_after_the_other() 
     (0..=NEW).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
     town.client(7);
     town.pass(50);
-    (0..2).for_each(|_| tell(&mut town, 1));
+    (0..2).for_each(|_| send_event(&mut town, 1));
     town.pass(1500);
     assert_eq!(town.host(1).counted().ticks, 0, "it sends nothing before its part has joined");
     town.host(FRONT).change(NEW, at(3)).expect("there is a seat");
     town.pass(1500);
     // The client uses the fronts round robin.
-    (2..4).for_each(|number| tell(&mut town, number));
+    (2..4).for_each(|number| send_event(&mut town, number));
     assert_eq!((town.host(1).counted().requests_in, kept(&mut town, NEW)), (1, numbers(&[2, 3])));
 }
 
@@ -408,7 +408,7 @@ fn messages_to_a_waiting_node_arrive_once_its_group_is_complete() {
     [0, 2, 3].into_iter().for_each(|node| town.start(node, 1, 100 + u64::from(node)));
     town.client(7);
     town.pass(100);
-    (1..4).for_each(|number| tell(&mut town, number));
+    (1..4).for_each(|number| send_event(&mut town, number));
     assert_eq!(kept(&mut town, 3), []);
     town.start(1, 1, 101);
     town.pass(8000);

@@ -266,10 +266,13 @@ impl World {
             );
         }
         for (id, sent) in &self.sent {
-            let sender_lives = self.sides[sent.from].boot == sent.boot;
+            let sender_is_alive = self.sides[sent.from].boot == sent.boot;
             let receiver_lived = self.death[1 - sent.from] < sent.at;
             if !self.delivered.contains(id) {
-                assert!(!(sender_lives && receiver_lived), "message {id} is lost between live incarnations");
+                assert!(
+                    !(sender_is_alive && receiver_lived),
+                    "message {id} is lost between live incarnations"
+                );
                 self.tally.lost += 1;
             }
         }
@@ -341,7 +344,7 @@ fn each_fault_of_a_frame_has_its_name() {
     let mut sound = Vec::new();
     frame::push(
         &mut sound,
-        frame::Header { kind: Kind::Replies, pressed: true, more: false, seq: 3, ack: 9, stable: 0 },
+        frame::Header { kind: Kind::Replies, pressed: true, more: false, seq: 3, ack: 9, durable: 0 },
         &[5; 20],
     );
     let (header, payload, used) = frame::parse(&sound, 20).expect("sound").expect("whole");

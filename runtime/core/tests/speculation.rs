@@ -86,7 +86,7 @@ fn answers(town: &mut Town, client: usize) -> Vec<Completion> {
 }
 
 #[test]
-fn messages_leave_at_once_and_answers_when_all_logs_are_stable() {
+fn messages_leave_at_once_and_answers_when_all_logs_are_durable() {
     let mut town = relay();
     note(&mut town, 0);
     assert_eq!(noted(&mut town, BACK), [0]);
@@ -143,7 +143,7 @@ fn no_node_waits_for_one_that_stopped_gracefully() {
     assert!(town.host(BACK).dependencies().count() == 0 && town.now - began < Duration::from_secs(2));
     // Only the empty record that marks the state as committed may be left for the WAL's closing sync.
     let desk = &town.host(BACK).outside;
-    let unstable = &desk.log.as_ref().expect("it has a log")[desk.stable as usize..];
+    let unstable = &desk.log.as_ref().expect("it has a log")[desk.durable as usize..];
     assert!(unstable.len() <= 1 && unstable.iter().all(Vec::is_empty), "{unstable:?}");
     town.kill(BACK);
     town.sync(0);
@@ -478,9 +478,10 @@ fn a_violation_in_a_committed_state_stops_the_node() {
     }
 }
 
-/// All inputs of the back are committed, but the arbiter could still fence the back before its resulting records.
+/// All inputs of the back are committed, but the fencing coordinator could still fence the back before its resulting
+/// records.
 #[test]
-fn a_violation_waits_for_the_arbiters_acknowledgement() {
+fn a_violation_waits_for_the_fencing_coordinators_acknowledgement() {
     let mut town = town(Strict::default(), &["front", "back"], |town| {
         (town.cut_off, town.committing) = (Some(Duration::from_secs(5)), vec![1]);
     });
@@ -841,7 +842,7 @@ fn an_acknowledgement_waits_for_no_record() {
     note(&mut town, 0);
     town.pass(50);
     let back = town.host(BACK);
-    assert_eq!((back.counted().log_records, back.outside.stable, back.held()), (1, 0, 0));
+    assert_eq!((back.counted().log_records, back.outside.durable, back.held()), (1, 0, 0));
 }
 
 #[derive(Clone, Default)]

@@ -99,7 +99,7 @@ impl<S: State> Participant<S> {
         work: impl AsyncFnOnce(Client, &mut S) -> T,
     ) -> Result<Uncommitted<T>, ParticipantError<S::Error>> {
         let value = self.thread.0.lend(|client| work(client, &mut self.state)).await;
-        let on = self.thread.0.rest_on(Points::default()).await?;
+        let on = self.thread.0.add_dependencies(Points::default()).await?;
         self.version += 1;
         self.state
             .persist(self.version, &encode(&on, self.client.numbering))
@@ -134,7 +134,7 @@ async fn roll_back<S: State>(
     for (version, on) in versions.into_iter().rev() {
         let Some(on) = decode(&on, client.numbering) else { continue };
         let thread = SpeculativeSession(client.quick().await?);
-        thread.0.rest_on(on).await?;
+        thread.0.add_dependencies(on).await?;
         if thread.0.barrier().await? {
             return Ok((thread, make_certain(state, version).map_err(ParticipantError::State)?));
         }

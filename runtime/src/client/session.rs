@@ -110,14 +110,14 @@ impl Client {
         Client::connected(protocol, core).await
     }
 
-    /// Like [`Client::connect`], with `patience` as the timeout. Waits for unresponsive nodes that are not essential
-    /// for one second, or half of `patience` if that is shorter.
+    /// Like [`Client::connect`], with a timeout. Waits for unresponsive nodes that are not essential
+    /// for one second, or half of `timeout` if that is shorter.
     pub async fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Client, ConnectError> {
-        Client::connected(protocol, Core { patience, ..Core::new(protocol, deployment)? }).await
+        Client::connected(protocol, Core { timeout, ..Core::new(protocol, deployment)? }).await
     }
 
     async fn connected(protocol: &dyn Protocol, core: Core<Tokio>) -> Result<Client, ConnectError> {
@@ -176,7 +176,7 @@ impl Client {
     }
 
     /// Adds `on` to the session's dependencies, as a response would, and returns all of them.
-    pub(super) async fn rest_on(&self, on: Points) -> Result<Points, ConnectError> {
+    pub(super) async fn add_dependencies(&self, on: Points) -> Result<Points, ConnectError> {
         self.ask(|answer| Ask::Rest(on, answer)).await
     }
 
@@ -346,7 +346,7 @@ impl Task {
             }
             self.core.client.flush(now);
             if let Some(ready) = self.ready.take() {
-                match self.core.connected(self.core.patience) {
+                match self.core.connected(self.core.timeout) {
                     Some(connected @ Err(_)) => return drop(ready.send(connected)),
                     Some(connected) => drop(ready.send(connected)),
                     None => self.ready = Some(ready),
@@ -378,7 +378,7 @@ impl Task {
             let now = self.core.now();
             self.core.client.alarms(now);
             if now >= self.expire_at {
-                self.expire_at = now + self.core.client.pace.look;
+                self.expire_at = now + self.core.client.pace.housekeeping;
                 self.expire(now);
             }
         }

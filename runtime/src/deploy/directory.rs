@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 impl Deployment {
     /// Whether `node`'s member slot starts empty. Such a node joins with `anabranch member add`.
     pub fn is_spare(&self, node: NodeIndex) -> bool {
-        self.layout().seat(node).is_some_and(|seat| {
-            let role = &self.roles[usize::from(seat.role)];
-            seat.instance >= role.instances.saturating_sub(role.spare)
+        self.layout().position(node).is_some_and(|position| {
+            let role = &self.roles[usize::from(position.role)];
+            position.instance >= role.instances.saturating_sub(role.spare)
         })
     }
 
@@ -74,7 +74,7 @@ impl Deployment {
         for (node, address) in (0..).zip(self.addresses().unwrap_or_default()) {
             if directory.address(node).is_some_and(|old| old.ip().is_loopback())
                 && let Some(file) =
-                    self.layout().seat(NodeIndex(node)).and_then(|seat| self.directory_file(seat))
+                    self.layout().position(NodeIndex(node)).and_then(|position| self.directory_file(position))
             {
                 directory.readdress(node, address);
                 file.keep(&directory)?;
@@ -91,15 +91,15 @@ impl Deployment {
         }
         let numbered = text.lines().filter_map(|line| {
             let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
-            let seat = self.find_seat(name)?;
-            Some(format!("{} {rest}\n", self.layout().index(seat).0))
+            let position = self.find_node(name)?;
+            Some(format!("{} {rest}\n", self.layout().index(position).0))
         });
         numbered.collect::<String>().parse().map_err(io::Error::other)
     }
 
     /// The file in which a node stores its view of the membership, unless durability is off.
-    pub(crate) fn directory_file(&self, seat: NodePosition) -> Option<DirectoryFile> {
-        let path = self.data_dir.join(format!("{}.directory", self.seat_name(seat)));
+    pub(crate) fn directory_file(&self, position: NodePosition) -> Option<DirectoryFile> {
+        let path = self.data_dir.join(format!("{}.directory", self.node_name(position)));
         (self.durability != Durability::Off).then(|| DirectoryFile { path, names: self.node_names() })
     }
 

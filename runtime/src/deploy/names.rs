@@ -1,7 +1,7 @@
 //! Host names in `addresses`. They may not resolve for a while, and may resolve to another address later.
 //!
-//! A [`Deployment`] holds only socket addresses. For a name, that is the address which it had when the file was read, or
-//! a placeholder if it had none. This module remembers the name behind each such address. Lookups run on their own
+//! A [`Deployment`] holds only socket addresses. For a name, that is the address which it had when the file was read,
+//! or a placeholder if it had none. This module remembers the name behind each such address. Lookups run on their own
 //! threads, so that a name server that is down blocks no event loop.
 
 use super::Deployment;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// The least time between two lookups of a name.
 const FRESH: Duration = Duration::from_secs(1);
 /// How long a starting process waits for lookups.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 /// The upper half of placeholders: the discard prefix of RFC 6666.
 const UNRESOLVED: u128 = 0x0100 << 112;
 
@@ -70,10 +70,10 @@ impl Host {
         lookup.found.first().copied()
     }
 
-    /// Waits for the pending lookup, until [`PATIENCE`] after it began.
+    /// Waits for the pending lookup, until [`TIMEOUT`] after it began.
     fn awaited(&self) -> Option<SocketAddr> {
         let lookup = lock(&self.lookup);
-        let left = lookup.began.map_or(Duration::ZERO, |began| PATIENCE.saturating_sub(began.elapsed()));
+        let left = lookup.began.map_or(Duration::ZERO, |began| TIMEOUT.saturating_sub(began.elapsed()));
         let waited = self.ended.wait_timeout_while(lookup, left, |lookup| lookup.is_pending);
         waited.unwrap_or_else(PoisonError::into_inner).0.found.first().copied()
     }
@@ -182,7 +182,8 @@ impl Names {
         Names { hosts, ..Names::default() }.keep(None);
     }
 
-    /// Where to connect in order to reach `address`. It does not block: the lookup that it starts serves a later attempt.
+    /// Where to connect in order to reach `address`. It does not block: the lookup that it starts serves a later
+    /// attempt.
     pub fn locate(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let Some(host) = self.hosts.get(&address) else { return Ok(address) };
         match host.last() {
@@ -226,8 +227,8 @@ impl Names {
 }
 
 impl Deployment {
-    /// The host names in `addresses` that did not resolve when the file was read. Their nodes count as unreachable until
-    /// they do.
+    /// The host names in `addresses` that did not resolve when the file was read. Their nodes count as unreachable
+    /// until they do.
     pub fn unresolved_hosts(&self) -> Vec<String> {
         let (names, all) = (Names::of(self), self.roles.iter().flat_map(|role| &role.addresses));
         let hosts =
@@ -240,8 +241,8 @@ impl Deployment {
         Names::of(self).show(address)
     }
 
-    /// Where a server beside the nodes listens for `HOST:PORT`: on all interfaces, if the host name resolves to loopback
-    /// only here. Returns `None` if it does not resolve.
+    /// Where a server beside the nodes listens for `HOST:PORT`: on all interfaces, if the host name resolves to
+    /// loopback only here. Returns `None` if it does not resolve.
     pub fn server_address(&self, text: &str) -> Option<SocketAddr> {
         let (found, all) = (text.to_socket_addrs().ok()?.next()?, self.addresses().unwrap_or_default());
         let is_own = split(text).is_some_and(|(name, _)| Host::named(name).is_this_machine(found.ip(), &all));

@@ -29,18 +29,21 @@ impl Driver {
     pub(super) fn answer(&mut self, question: &str, now: Duration) -> Vec<u8> {
         let words: Vec<&str> = question.split(' ').collect();
         match words[..] {
-            ["stats"] => tell(0, &serde_json::to_vec(&self.stats(now)).expect("counters are plain data")),
+            ["stats"] => response(0, &serde_json::to_vec(&self.stats(now)).expect("counters are plain data")),
             ["met"] => {
                 let met = self.peers.iter().filter(|peer| self.host.has_met(**peer));
-                tell(0, Vec::from_iter(met.map(|peer| self.host.peer(*peer, now).name)).join(" ").as_bytes())
+                response(
+                    0,
+                    Vec::from_iter(met.map(|peer| self.host.peer(*peer, now).name)).join(" ").as_bytes(),
+                )
             }
-            ["directory"] => tell(0, self.host.directory().to_string().as_bytes()),
+            ["directory"] => response(0, self.host.directory().to_string().as_bytes()),
             ["seat", _, _, stays]
                 if stays.parse().is_ok_and(|stays| self.host.next_directory().is_absent(stays)) =>
             {
-                tell(2, b"the node that was to take over from it has been removed in the meantime")
+                response(2, b"the node that was to take over from it has been removed in the meantime")
             }
-            ["seat", node, address, ..] => self.seat(node, address),
+            ["seat", node, address, ..] => self.set_member_slot(node, address),
             ["probe"] => match self
                 .host
                 .outside
@@ -48,32 +51,34 @@ impl Driver {
                 .as_ref()
                 .map_or(Ok(()), |file| file.keep(self.host.directory()))
             {
-                Ok(()) => tell(0, b""),
-                Err(error) => tell(2, error.to_string().as_bytes()),
+                Ok(()) => response(0, b""),
+                Err(error) => response(2, error.to_string().as_bytes()),
             },
             ["rows", name, skip, shape, how] => {
                 self.rows(name, skip.parse().unwrap_or(0), shape, how == "brief")
             }
-            _ => tell(2, b"unknown question"),
+            _ => response(2, b"unknown question"),
         }
     }
 
-    fn seat(&mut self, node: &str, address: &str) -> Vec<u8> {
+    fn set_member_slot(&mut self, node: &str, address: &str) -> Vec<u8> {
         let address = if address == "-" { Ok(None) } else { address.parse().map(Some) };
-        let (Ok(node), Ok(address)) = (node.parse(), address) else { return tell(2, b"unknown question") };
+        let (Ok(node), Ok(address)) = (node.parse(), address) else {
+            return response(2, b"unknown question");
+        };
         // The file of a client may have ports that are forwarded to the nodes.
         let hosts = self.host.outside.addresses.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback());
         let has_several_hosts = BTreeSet::from_iter(hosts).len() > 1;
         if let Some(address) = address.filter(|at: &SocketAddr| has_several_hosts && at.ip().is_loopback()) {
             let help = "give the address at which they reach the node, as in its own deployment file";
-            return tell(
+            return response(
                 2,
                 format!("nodes on other hosts cannot reach {address}\n  help: {help}").as_bytes(),
             );
         }
         match self.host.change(node, address) {
-            Ok(()) => tell(0, b""),
-            Err(why) => tell(2, why.to_string().as_bytes()),
+            Ok(()) => response(0, b""),
+            Err(why) => response(2, why.to_string().as_bytes()),
         }
     }
 
@@ -100,7 +105,7 @@ impl Driver {
             pid: std::process::id(),
             peers: seen.iter().filter(|seen| !seen.absent).map(peer).collect(),
             absent: seen.iter().filter(|seen| seen.absent).map(|seen| seen.name.to_string()).collect(),
-            arbiter: self.host.arbiter().map(str::to_string),
+            arbiter: self.host.fencing_coordinator().map(str::to_string),
             lag_ms: self.host.lag(now).as_millis() as u64,
             disk: store.map(|store| DiskStats {
                 waiting_bytes: store.waiting_bytes() as u64,
@@ -115,8 +120,8 @@ impl Driver {
             alarms: self
                 .barrier_alarm(now)
                 .or_else(|| self.host.divergence_alarm())
-                .map_or_else(|| self.said("alarm"), |alarm| vec![alarm]),
-            warnings: (self.said("warning").into_iter())
+                .map_or_else(|| self.view_texts("alarm"), |alarm| vec![alarm]),
+            warnings: (self.view_texts("warning").into_iter())
                 .chain(self.host.warnings())
                 .chain(self.host.outside.security.warning())
                 .chain(self.host.outside.calling.as_ref().and_then(Calling::warning))
@@ -147,7 +152,7 @@ impl Driver {
         })
     }
 
-    fn said(&self, view: &str) -> Vec<String> {
+    fn view_texts(&self, view: &str) -> Vec<String> {
         let text = |row: Value| match &row {
             Value::Tuple(columns) => match &columns[..] {
                 [Value::Str(why)] => Some(why.to_string()),
@@ -168,13 +173,13 @@ impl Driver {
                 false => ("has no table or view", ""),
             };
             let message = format!("`{}` {what} `{name}`{why}; it has {}", self.role, names.join(", "));
-            return tell(2, message.as_bytes());
+            return response(2, message.as_bytes());
         };
         if shape != format!("{:016x}", Schema::fingerprint("", [schema])) {
             let message = format!(
                 "`{name}` has other columns in the version that the node runs: ask with that program"
             );
-            return tell(2, message.as_bytes());
+            return response(2, message.as_bytes());
         }
         let mut bytes = Vec::new();
         for row in &rows {
@@ -184,13 +189,13 @@ impl Driver {
                 false => schema.encode(row, &mut bytes),
             };
             if let Err(mismatch) = encoded {
-                return tell(2, format!("a row of `{name}` has another shape: {mismatch}").as_bytes());
+                return response(2, format!("a row of `{name}` has another shape: {mismatch}").as_bytes());
             }
             if start > 0 && bytes.len() > PORTION_BYTES {
-                return tell(1, &bytes[..start]);
+                return response(1, &bytes[..start]);
             }
         }
-        tell(u8::from(rows.len() == PORTION), &bytes)
+        response(u8::from(rows.len() == PORTION), &bytes)
     }
 }
 
@@ -203,7 +208,7 @@ fn peer(seen: &PeerStatus<'_>) -> PeerStats {
         pressed: seen.pressed,
         given_up: seen.given_up,
         awaited: seen.awaited,
-        arbiter: seen.arbiter,
+        arbiter: seen.is_fencing_coordinator,
         cut_off: seen.cut_off,
         stuck: seen.stuck,
         refusal: seen.refusal.map(str::to_string),
@@ -221,7 +226,7 @@ fn shortened(value: &Value) -> Value {
     }
 }
 
-fn tell(code: u8, bytes: &[u8]) -> Vec<u8> {
+fn response(code: u8, bytes: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(bytes.len() + 1);
     payload.push(code);
     payload.extend_from_slice(bytes);

@@ -20,8 +20,8 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
         Ok(Exit::Stopped) => return 0,
         Ok(exit) => {
             match &exit {
-                Exit::GivenUp { .. } => say("behind"),
-                Exit::Superseded { by } if by == anabranch_core::host::DEPLOYMENT => say("left"),
+                Exit::GivenUp { .. } => print_line("behind"),
+                Exit::Superseded { by } if by == anabranch_core::host::DEPLOYMENT => print_line("left"),
                 _ => {}
             }
             exit.to_string()
@@ -29,7 +29,7 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
         Err(error) => error.to_string(),
     };
     logs::flush();
-    say(&format!("failed {}", one_line(&why)));
+    print_line(&format!("failed {}", one_line(&why)));
     1
 }
 
@@ -41,28 +41,28 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
     let protocol =
         find(&spec.protocol).ok_or_else(|| format!("this program has no protocol `{}`", spec.protocol))?;
     let deployment = spec.deployment(protocol.as_ref()).ok_or("the supervisor runs a different version")?;
-    let seat = deployment.find_seat(&spec.seat).ok_or("the supervisor runs a different version")?;
-    let address = start::address_of(&deployment, &deployment.layout(), seat);
-    let patience = Duration::from_secs(if spec.has_run { 5 } else { 0 });
-    logs::name(&spec.seat);
+    let position = deployment.find_node(&spec.node_name).ok_or("the supervisor runs a different version")?;
+    let address = start::address_of(&deployment, &deployment.layout(), position);
+    let timeout = Duration::from_secs(if spec.has_run { 5 } else { 0 });
+    logs::name(&spec.node_name);
     // Set the name that `top` shows, where the system allows it.
-    let _ = std::fs::write("/proc/self/comm", &spec.seat);
+    let _ = std::fs::write("/proc/self/comm", &spec.node_name);
     let board = monitor::start(spec.monitor)?;
-    let listener = bind_patiently(&deployment, &spec.seat, address, patience)
-        .map_err(|e| without_name(&e, &spec.seat))?;
+    let listener = bind_with_retries(&deployment, &spec.node_name, address, timeout)
+        .map_err(|e| without_name(&e, &spec.node_name))?;
     let at = start::bound(&listener, address)?;
-    say(&format!("listening {at}"));
+    print_line(&format!("listening {at}"));
     // The supervisor may stop this node while it waits for another node's address.
     let Some(peers) = lines.next() else { return Ok(Exit::Stopped) };
     let peers = peers.strip_prefix("peers ").ok_or("the supervisor runs a different version")?;
     let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
     let peers = peers?;
-    store::check_present(protocol.as_ref(), &deployment, seat, spec.has_run)?;
+    store::check_present(protocol.as_ref(), &deployment, position, spec.has_run)?;
     let handle = Handle::default();
     let node = Incarnations {
         protocol: &protocol,
         deployment: &deployment,
-        seat,
+        position,
         listener,
         addresses: peers,
         board: board.clone(),
@@ -70,8 +70,9 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
         number: spec.incarnation,
     };
     // The supervisor reports why a node is down, so do not wait for long.
-    let driver = node.start_when_founded(Duration::from_secs(3)).map_err(|e| without_name(&e, &spec.seat))?;
-    say("runs");
+    let driver =
+        node.start_when_founded(Duration::from_secs(3)).map_err(|e| without_name(&e, &spec.node_name))?;
+    print_line("runs");
     // The end of standard input stops the node.
     let stopper = handle.clone();
     std::thread::spawn(move || {
@@ -81,12 +82,12 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
         }
         stopper.stop();
     });
-    when_ready(handle, board, || say("ready"));
-    Ok(node.run(driver, || say("reset")).map_err(|e| without_name(&e, &spec.seat))?)
+    when_ready(handle, board, || print_line("ready"));
+    Ok(node.run(driver, || print_line("reset")).map_err(|e| without_name(&e, &spec.node_name))?)
 }
 
-/// Calls `tell` once the node has connected to all its peers, or is ready without some of them.
-fn when_ready(handle: Handle, board: Arc<Board>, tell: impl FnOnce() + Send + 'static) {
+/// Calls `notify` once the node has connected to all its peers, or is ready without some of them.
+fn when_ready(handle: Handle, board: Arc<Board>, notify: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
         // This is usually quick, but may never happen if most nodes are down.
         let mut pause = Duration::from_millis(1);
@@ -94,7 +95,7 @@ fn when_ready(handle: Handle, board: Arc<Board>, tell: impl FnOnce() + Send + 's
             std::thread::sleep(pause);
             pause = (pause * 5 / 4).min(Duration::from_millis(200));
         }
-        tell();
+        notify();
     });
 }
 
@@ -105,28 +106,28 @@ fn when_ready(handle: Handle, board: Arc<Board>, tell: impl FnOnce() + Send + 's
 pub fn run_node(
     protocol: Arc<dyn Protocol>,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     listen: Option<SocketAddr>,
 ) -> Result<Exit, StartError> {
     // As process 1 of a container, the node would ignore signals that have no handler.
     let handle = Handle::default();
     stop_on_signals(handle.clone())?;
     start::check(protocol.as_ref(), deployment)?;
-    let name = deployment.seat_name(seat);
+    let name = deployment.node_name(position);
     if let Some(problem) = deployment.lacks_addresses("nodes that are started singly") {
         return Err(StartError::Invalid(vec![problem]));
     }
     let deployment = &Deployment { secret: deployment.create_secret()?, ..deployment.clone() };
     let addresses = deployment.addresses().unwrap_or_default();
     logs::name(&name);
-    let board = monitor::start(deployment.monitor_address(deployment.layout().index(seat)))?;
-    let own = addresses[deployment.layout().index(seat).0 as usize];
+    let board = monitor::start(deployment.monitor_address(deployment.layout().index(position)))?;
+    let own = addresses[deployment.layout().index(position).0 as usize];
     let listener =
         listen.map_or_else(|| start::listen(deployment, &name, own), |at| start::bind(&name, at))?;
     let node = Incarnations {
         protocol: &protocol,
         deployment,
-        seat,
+        position,
         listener,
         addresses,
         board: board.clone(),
@@ -179,13 +180,13 @@ pub(super) fn clock_incarnation() -> u64 {
 }
 
 /// A restarted node may find its port still taken for a moment.
-fn bind_patiently(
+fn bind_with_retries(
     deployment: &Deployment,
     node: &str,
     address: SocketAddr,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<TcpListener, StartError> {
-    let until = Instant::now() + patience;
+    let until = Instant::now() + timeout;
     loop {
         match start::listen(deployment, node, address) {
             Err(StartError::PortInUse { .. }) if Instant::now() < until => {
@@ -206,7 +207,7 @@ fn one_line(text: &str) -> String {
     text.lines().map(str::trim).collect::<Vec<_>>().join("; ")
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     let mut out = io::stdout().lock();
     // If the supervisor is gone, standard input has closed too, which stops the node.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());

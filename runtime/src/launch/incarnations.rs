@@ -62,7 +62,7 @@ impl Handle {
 pub(super) struct Incarnations<'a> {
     pub protocol: &'a Arc<dyn Protocol>,
     pub deployment: &'a Deployment,
-    pub seat: NodePosition,
+    pub position: NodePosition,
     pub listener: TcpListener,
     pub addresses: Vec<SocketAddr>,
     pub board: Arc<Board>,
@@ -72,15 +72,15 @@ pub(super) struct Incarnations<'a> {
 }
 
 impl Incarnations<'_> {
-    /// Recovers the node. If it is not founded, waits for that, for as long as `patience` allows.
-    pub fn start_when_founded(&self, patience: Duration) -> Result<Driver, StartError> {
+    /// Recovers the node. If it is not founded, waits for that, for as long as `timeout` allows.
+    pub fn start_when_founded(&self, timeout: Duration) -> Result<Driver, StartError> {
         let (began, mut warn_after) = (Instant::now(), Duration::from_secs(1));
         loop {
             match self.start() {
                 Err(StartError::Store { error: error @ StoreError::NotFounded { .. }, .. })
-                    if began.elapsed() < patience =>
+                    if began.elapsed() < timeout =>
                 {
-                    if patience == Duration::MAX && began.elapsed() >= warn_after {
+                    if timeout == Duration::MAX && began.elapsed() >= warn_after {
                         tracing::warn!("waiting: {error}");
                         warn_after += Duration::from_secs(60);
                     }
@@ -98,7 +98,7 @@ impl Incarnations<'_> {
         let mut driver = start::driver(
             self.protocol,
             self.deployment,
-            self.seat,
+            self.position,
             listener,
             addresses,
             self.number,
@@ -112,7 +112,7 @@ impl Incarnations<'_> {
 
     /// Runs the node until it exits for another reason than a reset. `on_reset` is called before each new incarnation.
     pub fn run(mut self, mut driver: Driver, on_reset: impl Fn()) -> Result<Exit, StartError> {
-        let node = self.deployment.seat_name(self.seat);
+        let node = self.deployment.node_name(self.position);
         let mut earliest = Instant::now();
         loop {
             let exit = driver.run();
@@ -128,7 +128,7 @@ impl Incarnations<'_> {
             }
             self.number += 1;
             on_reset();
-            store::check_present(self.protocol.as_ref(), self.deployment, self.seat, true)
+            store::check_present(self.protocol.as_ref(), self.deployment, self.position, true)
                 .map_err(|error| StartError::Store { node: node.clone(), error })?;
             driver = self.start()?;
         }

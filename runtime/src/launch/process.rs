@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::Sender;
 
 /// A line of a process's output. `line` is `None` when the output closes, which means that the process has exited.
-pub(super) struct Said {
+pub(super) struct OutputLine {
     pub node: usize,
     /// The process's incarnation, since lines from a killed process may still be in flight.
     pub incarnation: u64,
@@ -17,7 +17,7 @@ pub(super) struct Said {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Stage {
     Started,
-    Listens,
+    Listening,
     /// The process has been sent the other nodes' addresses.
     Introduced,
     /// The node has recovered, and has connected to all its peers.
@@ -39,7 +39,7 @@ impl Process {
         first: &str,
         node: usize,
         incarnation: u64,
-        heard: Sender<Said>,
+        heard: Sender<OutputLine>,
     ) -> io::Result<Process> {
         // Use a separate process group, so that Ctrl-C reaches only the supervisor.
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()?;
@@ -51,7 +51,7 @@ impl Process {
             let lines = lines.map(|line| Some(String::from_utf8_lossy(&line).into_owned()));
             for line in lines.chain([None]) {
                 // Keep reading even without a receiver: a full pipe would block the node.
-                let _ = heard.send(Said { node, incarnation, line });
+                let _ = heard.send(OutputLine { node, incarnation, line });
             }
         });
         if let Err(error) = reader {
@@ -60,7 +60,7 @@ impl Process {
             return Err(error);
         }
         // If the write fails, the process has exited, and the end of its output reports that.
-        let _ = process.say(first);
+        let _ = process.send_line(first);
         Ok(process)
     }
 
@@ -69,7 +69,7 @@ impl Process {
     }
 
     /// Writes a line to the process's standard input.
-    pub fn say(&mut self, line: &str) -> io::Result<()> {
+    pub fn send_line(&mut self, line: &str) -> io::Result<()> {
         let Some(input) = &mut self.input else { return Ok(()) };
         input.write_all(format!("{line}\n").as_bytes()).and_then(|()| input.flush())
     }

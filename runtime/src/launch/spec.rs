@@ -17,7 +17,8 @@ type Role = (u32, u32, Vec<SocketAddr>, Option<Durability>, u32);
 pub(super) struct Spec {
     name: String,
     pub protocol: String,
-    pub seat: String,
+    #[serde(rename = "seat")]
+    pub node_name: String,
     pub incarnation: u64,
     /// Whether the supervisor has seen the node run.
     #[serde(default)]
@@ -48,7 +49,7 @@ impl Spec {
     pub fn new(
         protocol: &dyn Protocol,
         deployment: &Deployment,
-        seat: &str,
+        node_name: &str,
         incarnation: u64,
         monitor: Option<SocketAddr>,
     ) -> Spec {
@@ -67,7 +68,7 @@ impl Spec {
         Spec {
             name: deployment.name.clone(),
             protocol: deployment.protocol.clone(),
-            seat: seat.to_string(),
+            node_name: node_name.to_string(),
             incarnation,
             has_run: false,
             roles,

@@ -67,8 +67,8 @@ impl Supervised {
         Supervised { cluster, supervisor, began: Instant::now(), stopped: Vec::new() }
     }
 
-    /// Starts and stops the nodes that are due, then waits up to `patience` for events, and passes them to `tell`.
-    pub fn watch(&mut self, patience: Duration, tell: &mut dyn FnMut(Event)) {
+    /// Starts and stops the nodes that are due, then waits up to `timeout` for events, and passes them to `notify`.
+    pub fn watch(&mut self, timeout: Duration, notify: &mut dyn FnMut(Event)) {
         for order in self.supervisor.orders(self.began.elapsed()) {
             match order {
                 Order::Start(node) => self.cluster.start(node),
@@ -78,7 +78,7 @@ impl Supervised {
                 }
             }
         }
-        self.cluster.hear(patience, &mut |progress| tell(Event::Progress(progress)));
+        self.cluster.hear(timeout, &mut |progress| notify(Event::Progress(progress)));
         for ended in self.cluster.take_ended() {
             let slot = &mut self.cluster.nodes[ended.node.0 as usize];
             if std::mem::take(&mut slot.has_left) {
@@ -88,7 +88,7 @@ impl Supervised {
             let follows = self.supervisor.ended(ended.node, given_up, self.began.elapsed());
             match self.stopped.iter().position(|node| *node == ended.node) {
                 Some(at) => drop(self.stopped.swap_remove(at)),
-                None => tell(Event::Ended(ended, follows)),
+                None => notify(Event::Ended(ended, follows)),
             }
         }
     }

@@ -23,7 +23,7 @@ pub(crate) struct Supervisor {
 }
 
 struct Group {
-    nodes: Vec<(NodeIndex, Life)>,
+    nodes: Vec<(NodeIndex, Status)>,
     state: State,
     /// The number of consecutive exits within [`RUNS_WELL`] of a start.
     failures: u32,
@@ -32,11 +32,11 @@ struct Group {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Life {
-    Ended,
-    Runs,
+enum Status {
+    Exited,
+    Running,
     /// The node was ordered to stop.
-    Stops,
+    Stopping,
 }
 
 #[derive(Clone, Copy)]
@@ -67,7 +67,7 @@ impl Supervisor {
     /// Each of `groups` is a set of nodes that share fate, or a single node. All are due to start immediately.
     pub fn new(groups: impl IntoIterator<Item = Vec<NodeIndex>>) -> Supervisor {
         let group = |nodes: Vec<NodeIndex>| Group {
-            nodes: nodes.into_iter().map(|node| (node, Life::Ended)).collect(),
+            nodes: nodes.into_iter().map(|node| (node, Status::Exited)).collect(),
             state: State::Down { until: Duration::ZERO },
             failures: 0,
             given_up: false,
@@ -80,14 +80,14 @@ impl Supervisor {
         let mut orders = Vec::new();
         for group in &mut self.groups {
             let State::Down { until } = group.state else { continue };
-            for (node, life) in group.nodes.iter_mut().filter(|(_, life)| *life == Life::Runs) {
-                *life = Life::Stops;
+            for (node, status) in group.nodes.iter_mut().filter(|(_, status)| *status == Status::Running) {
+                *status = Status::Stopping;
                 orders.push(Order::Stop(*node));
             }
-            if until <= now && group.nodes.iter().all(|(_, life)| *life == Life::Ended) {
+            if until <= now && group.nodes.iter().all(|(_, status)| *status == Status::Exited) {
                 group.state = State::Up { since: now };
-                for (node, life) in &mut group.nodes {
-                    *life = Life::Runs;
+                for (node, status) in &mut group.nodes {
+                    *status = Status::Running;
                     orders.push(Order::Start(*node));
                 }
             }
@@ -108,7 +108,7 @@ impl Supervisor {
     /// its group.
     pub fn ended(&mut self, node: NodeIndex, given_up: bool, now: Duration) -> Option<Restart> {
         let group = self.groups.iter_mut().find(|group| group.nodes.iter().any(|(n, _)| *n == node))?;
-        group.nodes.iter_mut().filter(|(n, _)| *n == node).for_each(|(_, life)| *life = Life::Ended);
+        group.nodes.iter_mut().filter(|(n, _)| *n == node).for_each(|(_, status)| *status = Status::Exited);
         let State::Up { since } = group.state else { return None };
         let again = std::mem::replace(&mut group.given_up, given_up);
         if given_up && !again || now.saturating_sub(since) >= RUNS_WELL {

@@ -1,7 +1,7 @@
 //! A minimal HTTP server for probes and scrapers: each connection has one small request without a body, and one
 //! response.
 
-use super::{Board, Look};
+use super::{Board, LoopState};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -42,13 +42,13 @@ pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
 
 /// Binds `address`, retrying forever. The node works without its metrics, so a failure is only logged, once.
 async fn listen(address: SocketAddr) -> TcpListener {
-    let mut said = false;
+    let mut warned = false;
     loop {
         let bound =
             crate::listen_at(address).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
         match bound.and_then(TcpListener::from_std) {
             Ok(listener) => return listener,
-            Err(error) if !std::mem::replace(&mut said, true) => {
+            Err(error) if !std::mem::replace(&mut warned, true) => {
                 tracing::error!(
                     "no metrics, cannot listen at {address}: {error}; see `listen` under [monitor]"
                 );
@@ -66,7 +66,7 @@ async fn converse(mut socket: TcpStream, board: &Board) -> io::Result<()> {
             return Ok(());
         }
     }
-    socket.write_all(answer(&input, &board.look()).as_bytes()).await?;
+    socket.write_all(answer(&input, &board.loop_state()).as_bytes()).await?;
     socket.shutdown().await
 }
 
@@ -75,7 +75,7 @@ fn complete(input: &[u8]) -> bool {
 }
 
 /// Builds the response to a request's head.
-fn answer(input: &[u8], look: &Look) -> String {
+fn answer(input: &[u8], loop_state: &LoopState) -> String {
     let request = std::str::from_utf8(input).ok().filter(|_| complete(input));
     let words: Vec<&str> = request.and_then(|r| r.lines().next()).unwrap_or("").split(' ').collect();
     let health = |state: Result<(), crate::metrics::NotReady>| match state {
@@ -87,12 +87,14 @@ fn answer(input: &[u8], look: &Look) -> String {
             ("431 Request Header Fields Too Large", "the request is too long\n")
         }
         [method @ ("GET" | "HEAD"), path, "HTTP/1.1" | "HTTP/1.0"] => {
-            let (status, body) = match (path.split('?').next().unwrap_or(""), look) {
-                ("/metrics", Look::Turns(stats) | Look::Vacant(stats)) => ("200 OK", stats.prometheus()),
-                ("/metrics", _) => health(look.live().and(look.ready())),
-                ("/live", _) => health(look.live()),
-                ("/ready", Look::Vacant(_)) if path.ends_with("?spare") => health(Ok(())),
-                ("/ready", _) => health(look.ready()),
+            let (status, body) = match (path.split('?').next().unwrap_or(""), loop_state) {
+                ("/metrics", LoopState::Running(stats) | LoopState::Vacant(stats)) => {
+                    ("200 OK", stats.prometheus())
+                }
+                ("/metrics", _) => health(loop_state.live().and(loop_state.ready())),
+                ("/live", _) => health(loop_state.live()),
+                ("/ready", LoopState::Vacant(_)) if path.ends_with("?spare") => health(Ok(())),
+                ("/ready", _) => health(loop_state.ready()),
                 _ => ("404 Not Found", "there are /metrics, /live and /ready\n".into()),
             };
             return response(status, &body, method == "GET");
@@ -117,8 +119,8 @@ mod tests {
     use super::*;
     use crate::metrics::{DiskStats, NodeStats, PeerStats};
 
-    fn check(request: &str, look: &Look, expect: &str) {
-        let answer = answer(request.as_bytes(), look);
+    fn check(request: &str, loop_state: &LoopState, expect: &str) {
+        let answer = answer(request.as_bytes(), loop_state);
         let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
         let status = head.split(' ').nth(1).expect("a status");
         assert!(format!("{status} {body}").starts_with(expect), "{request:?}: {answer}");
@@ -126,20 +128,20 @@ mod tests {
 
     #[test]
     fn requests_are_taken_strictly() {
-        let look = Look::Turns(Box::new(NodeStats { ready: true, ..NodeStats::default() }));
-        check("GET /live HTTP/1.1\r\nHost: a\r\n\r\n", &look, "200 ok");
-        check("GET /metrics?x=1 HTTP/1.0\r\n\r\n", &look, "200 # TYPE process_cpu");
+        let loop_state = LoopState::Running(Box::new(NodeStats { ready: true, ..NodeStats::default() }));
+        check("GET /live HTTP/1.1\r\nHost: a\r\n\r\n", &loop_state, "200 ok");
+        check("GET /metrics?x=1 HTTP/1.0\r\n\r\n", &loop_state, "200 # TYPE process_cpu");
         assert!(
-            answer(b"HEAD /live HTTP/1.1\r\n\r\n", &look)
+            answer(b"HEAD /live HTTP/1.1\r\n\r\n", &loop_state)
                 .ends_with("Content-Length: 3\r\nConnection: close\r\n\r\n")
         );
-        check("GET / HTTP/1.1\r\n\r\n", &look, "404 there are /metrics");
-        check("POST /live HTTP/1.1\r\nContent-Length: 1\r\n\r\nx", &look, "405");
-        check("GET /live HTTP/2\r\n\r\n", &look, "400");
-        check("GET  /live HTTP/1.1\r\n\r\n", &look, "400");
-        check("\r\n\r\n", &look, "400");
-        check(&"x".repeat(HEAD), &look, "431");
-        assert!(answer(b"\xff\xff\r\n\r\n", &look).starts_with("HTTP/1.1 400"));
+        check("GET / HTTP/1.1\r\n\r\n", &loop_state, "404 there are /metrics");
+        check("POST /live HTTP/1.1\r\nContent-Length: 1\r\n\r\nx", &loop_state, "405");
+        check("GET /live HTTP/2\r\n\r\n", &loop_state, "400");
+        check("GET  /live HTTP/1.1\r\n\r\n", &loop_state, "400");
+        check("\r\n\r\n", &loop_state, "400");
+        check(&"x".repeat(HEAD), &loop_state, "431");
+        assert!(answer(b"\xff\xff\r\n\r\n", &loop_state).starts_with("HTTP/1.1 400"));
     }
 
     #[test]
@@ -148,22 +150,22 @@ mod tests {
         let turns = |ready, busy_ms| {
             let peers = vec![PeerStats { node: "b.0".into(), ..PeerStats::default() }];
             let disk = Some(DiskStats { waiting_bytes: 1, busy_ms, in_log: false });
-            Look::Turns(Box::new(NodeStats { ready, disk, peers, ..NodeStats::default() }))
+            LoopState::Running(Box::new(NodeStats { ready, disk, peers, ..NodeStats::default() }))
         };
-        check(&probe("/live"), &Look::Recovers, "200");
-        check(&probe("/ready"), &Look::Recovers, "503 it is recovering");
+        check(&probe("/live"), &LoopState::Recovering, "200");
+        check(&probe("/ready"), &LoopState::Recovering, "503 it is recovering");
         check(&probe("/ready"), &turns(false, 0), "503 it has not connected to all other nodes yet: b.0");
         check(&probe("/ready"), &turns(true, 0), "200");
         check(&probe("/ready?spare"), &turns(false, 0), "503");
-        check(&probe("/ready?spare"), &Look::Vacant(Box::default()), "200");
-        check(&probe("/ready"), &Look::Vacant(Box::default()), "503");
+        check(&probe("/ready?spare"), &LoopState::Vacant(Box::default()), "200");
+        check(&probe("/ready"), &LoopState::Vacant(Box::default()), "503");
         check(&probe("/live"), &turns(true, 60_000), "200");
         check(&probe("/ready"), &turns(true, 60_000), "503 its disk hangs");
         check(
             &probe("/live"),
-            &Look::Stuck(Duration::from_secs(11), Box::default()),
+            &LoopState::Stuck(Duration::from_secs(11), Box::default()),
             "503 the node has stalled for 11 s",
         );
-        check(&probe("/metrics"), &Look::Stuck(Duration::from_secs(11), Box::default()), "503");
+        check(&probe("/metrics"), &LoopState::Stuck(Duration::from_secs(11), Box::default()), "503");
     }
 }

@@ -160,9 +160,9 @@ impl<'a> Agent<'a> {
     fn lock(&mut self) -> Result<()> {
         if self.lock.is_none() {
             let opened = fs::create_dir_all(&self.data_dir).and_then(|()| File::open(&self.data_dir));
-            let (folder, began) = (opened.map_err(storage_error(self.data_dir.display()))?, Instant::now());
+            let (dir, began) = (opened.map_err(storage_error(self.data_dir.display()))?, Instant::now());
             // Not every file system can lock a directory.
-            while matches!(folder.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            while matches!(dir.try_lock(), Err(fs::TryLockError::WouldBlock)) {
                 if began.elapsed() > LOCK_TIMEOUT {
                     return refused(format!(
                         "another `anabranch rescale` is running in {}",
@@ -171,14 +171,14 @@ impl<'a> Agent<'a> {
                 }
                 std::thread::sleep(Duration::from_millis(20));
             }
-            self.lock = Some(folder);
+            self.lock = Some(dir);
         }
         Ok(())
     }
 
     fn target(&self, node: &str) -> Target<'a> {
-        let seat = self.deployment.find_seat(node).expect("the plan names nodes of the new deployment");
-        Target { protocol: self.protocol, deployment: self.deployment, seat }
+        let position = self.deployment.find_node(node).expect("the plan names nodes of the new deployment");
+        Target { protocol: self.protocol, deployment: self.deployment, position }
     }
 
     fn state(&self) -> Result<Report> {
@@ -201,7 +201,7 @@ impl<'a> Agent<'a> {
         let directories = Directories { deployment: self.deployment, data_dir: &self.data_dir };
         let (mut report, mut chunks) = (Report::default(), by_target(std::mem::take(&mut self.chunks)));
         for (node, chunks) in &chunks {
-            let role = &self.deployment.roles[usize::from(self.target(node).seat.role)].name;
+            let role = &self.deployment.roles[usize::from(self.target(node).position.role)].name;
             *report.moved.entry(role.clone()).or_default() +=
                 chunks.iter().map(|chunk| chunk.moved).sum::<usize>();
         }
@@ -226,9 +226,10 @@ impl<'a> Agent<'a> {
         old.extend(Vec::from_iter(new.iter().filter(is_in_the_way).cloned()));
         let is_durable = |role: u16| !Catalog::of(self.protocol, role).is_empty();
         let firsts = positions(self.deployment)
-            .filter(|seat| seat.instance + seat.partition == 0 && is_durable(seat.role));
-        journal.listed =
-            firsts.map(|seat| store::size_line(&self.deployment.roles[usize::from(seat.role)])).collect();
+            .filter(|position| position.instance + position.partition == 0 && is_durable(position.role));
+        journal.listed = firsts
+            .map(|position| store::size_line(&self.deployment.roles[usize::from(position.role)]))
+            .collect();
         journal.listed.extend(new.iter().map(|node| format!("{node} {}", plan.incarnation)));
         (journal.old, journal.new) = (old, members);
         (journal.incarnation, journal.membership) = (plan.incarnation, plan.membership.clone());

@@ -46,10 +46,10 @@ impl Directories<'_> {
         self.open_as(&format!("{node}.{BEFORE}"), &self.before().join(node))
     }
 
-    fn open_as(&self, name: &str, folder: &Path) -> std::result::Result<Box<dyn Disk>, DiskError> {
+    fn open_as(&self, name: &str, node_dir: &Path) -> std::result::Result<Box<dyn Disk>, DiskError> {
         match &self.deployment.storage {
-            None => storage::open_disk(folder),
-            Some(logs) => storage::open_in_log(logs, &format!("{}/{name}", self.deployment.name), folder),
+            None => storage::open_disk(node_dir),
+            Some(logs) => storage::open_in_log(logs, &format!("{}/{name}", self.deployment.name), node_dir),
         }
     }
 
@@ -94,17 +94,17 @@ impl Directories<'_> {
         let membership: Directory = journal.membership.parse()?;
         let deployment = Deployment { data_dir: self.data_dir.into(), ..self.deployment.clone() };
         for node in &journal.new {
-            let (staged, folder) = (self.staged(node), self.data_dir.join(node));
+            let (staged, node_dir) = (self.staged(node), self.data_dir.join(node));
             if self.stays_in_place(node) {
                 if self.deployment.storage.is_some() {
-                    File::create(store::copy_mark(&folder))?;
+                    File::create(store::copy_mark(&node_dir))?;
                 }
                 let mut staged: Box<dyn Disk> = Box::new(FsDisk::open(&staged)?);
                 replace_files(&mut staged, &mut self.open(node)?)?;
             } else if staged.exists() {
-                fs::rename(staged, folder)?;
+                fs::rename(staged, node_dir)?;
             }
-            let file = deployment.find_seat(node).and_then(|seat| deployment.directory_file(seat));
+            let file = deployment.find_node(node).and_then(|position| deployment.directory_file(position));
             file.filter(|_| !membership.is_empty()).map_or(Ok(()), |file| file.keep(&membership))?;
         }
         if !journal.listed.is_empty() {
@@ -167,9 +167,9 @@ impl Directories<'_> {
 
 /// Whether a directory is a mount point, even of its parent's file system.
 #[cfg(target_os = "linux")]
-fn is_bind_mount(folder: &Path) -> bool {
+fn is_bind_mount(node_dir: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-    let found = statx(CWD, folder, AtFlags::empty(), StatxFlags::empty());
+    let found = statx(CWD, node_dir, AtFlags::empty(), StatxFlags::empty());
     found.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
@@ -178,8 +178,8 @@ fn is_bind_mount(_: &Path) -> bool {
     false
 }
 
-pub(super) fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub(super) fn sync(node_dir: &Path) -> io::Result<()> {
+    File::open(node_dir)?.sync_all()
 }
 
 /// Removes a file or directory, if it exists.

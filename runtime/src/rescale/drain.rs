@@ -37,14 +37,18 @@ pub(crate) struct Drain {
 
 impl Drain {
     /// `None` if the protocol has nothing to drain.
-    pub fn new(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> Option<Drain> {
+    pub fn new(protocol: &dyn Protocol, deployment: &Deployment, position: NodePosition) -> Option<Drain> {
         let catalogs =
             Vec::from_iter((0..protocol.roles().len() as u16).map(|role| Catalog::of(protocol, role)));
         let mut logged = protocol.logged();
         logged.retain(|table| Purpose::of(&catalogs[usize::from(table.role)], table.name).is_in_flight());
         (!logged.is_empty() && deployment.durability != Durability::Off).then(|| Drain {
-            file: report_file(&deployment.data_dir, &deployment.seat_name(seat)),
-            tables: logged.iter().filter(|table| table.role == seat.role).map(|table| table.name).collect(),
+            file: report_file(&deployment.data_dir, &deployment.node_name(position)),
+            tables: logged
+                .iter()
+                .filter(|table| table.role == position.role)
+                .map(|table| table.name)
+                .collect(),
             next: Duration::ZERO,
             busy: Vec::new(),
             is_draining: false,

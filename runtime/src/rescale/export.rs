@@ -158,9 +158,9 @@ struct Chunks<'a> {
 impl Chunks<'_> {
     /// The index of the chunk that a route fills for a partition.
     fn slot(&mut self, route: &Route, partition: u32) -> usize {
-        let seat = NodePosition { role: route.role, instance: self.node.name.instance, partition };
-        *self.index.entry((seat, route.section.clone())).or_insert_with(|| {
-            let (target, section) = (self.deployment.seat_name(seat), route.section.clone());
+        let position = NodePosition { role: route.role, instance: self.node.name.instance, partition };
+        *self.index.entry((position, route.section.clone())).or_insert_with(|| {
+            let (target, section) = (self.deployment.node_name(position), route.section.clone());
             self.all.push(Chunk { target, section, rows: 0, moved: 0, bytes: Vec::new() });
             self.all.len() - 1
         })

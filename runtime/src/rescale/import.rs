@@ -20,7 +20,7 @@ use std::path::Path;
 pub(super) struct Target<'a> {
     pub protocol: &'a dyn Protocol,
     pub deployment: &'a Deployment,
-    pub seat: NodePosition,
+    pub position: NodePosition,
 }
 
 /// The durable state of a new node.
@@ -36,7 +36,7 @@ pub(super) struct Image {
 
 impl Target<'_> {
     fn name(&self) -> String {
-        self.deployment.seat_name(self.seat)
+        self.deployment.node_name(self.position)
     }
 
     fn unreadable(&self, error: WireError) -> RescaleError {
@@ -44,7 +44,8 @@ impl Target<'_> {
     }
 
     fn relation(&self, name: &str) -> LoggedInfo {
-        let found = self.protocol.logged().into_iter().find(|l| l.role == self.seat.role && l.name == name);
+        let found =
+            self.protocol.logged().into_iter().find(|l| l.role == self.position.role && l.name == name);
         found.expect("the plan names relations of the new program")
     }
 
@@ -70,17 +71,18 @@ impl Target<'_> {
             image.pieces.push(self.encode(&table, &rows)?);
             image.rows.insert(table, rows.len());
         }
-        let partitions = self.deployment.roles[usize::from(self.seat.role)].partitions;
-        let mut sampler = Sampler::new(self.protocol, self.seat, partitions, &plan.samples);
+        let partitions = self.deployment.roles[usize::from(self.position.role)].partitions;
+        let mut sampler = Sampler::new(self.protocol, self.position, partitions, &plan.samples);
         image.pieces.iter().for_each(|piece| sampler.examine_entries(piece));
         image.samples = sampler.text();
         let mut machines = self.protocol.declarations().machines.iter();
         // A snapshot would omit durable events, but shards that have them are never cloned.
-        if let Some(machine) = machines.find(|machine| machine.is_sharded && machine.role == self.seat.role)
+        if let Some(machine) =
+            machines.find(|machine| machine.is_sharded && machine.role == self.position.role)
             && partitions > 1
             && self.protocol.events().is_empty()
         {
-            let mut node = empty_node(self.protocol, self.deployment, self.seat);
+            let mut node = empty_node(self.protocol, self.deployment, self.position);
             node.restore(image.pieces.drain(..).collect()).map_err(|error| self.unreadable(error))?;
             if !node.prune_machines() && plan.must_prune {
                 return foreign_rows(&format!(
@@ -115,7 +117,7 @@ impl Target<'_> {
         };
         chunks.iter().try_for_each(|chunk| add(&chunk.bytes[..])).map_err(|error| self.unreadable(error))?;
         let instance =
-            format!("{}.{}", self.protocol.roles()[usize::from(self.seat.role)], self.seat.instance);
+            format!("{}.{}", self.protocol.roles()[usize::from(self.position.role)], self.position.instance);
         if keys.len() == rows {
             Ok(())
         } else {
@@ -125,11 +127,11 @@ impl Target<'_> {
 
     /// This partition's row of a variable, from the partial results of all old partitions.
     fn total(&self, name: &str, function: &str, chunks: &[Chunk]) -> Result<Option<Value>> {
-        let (relation, role) = (self.relation(name), self.protocol.roles()[usize::from(self.seat.role)]);
+        let (relation, role) = (self.relation(name), self.protocol.roles()[usize::from(self.position.role)]);
         let [(column, schema)] = &relation.columns[..] else {
             return refused(format!("`{name}` was a total, and has several columns now"));
         };
-        let initial = InitialValues::of(self.protocol, self.deployment, self.seat.instance)
+        let initial = InitialValues::of(self.protocol, self.deployment, self.position.instance)
             .get(role, name, column)
             .cloned();
         let mut parts = Vec::new();
@@ -141,12 +143,12 @@ impl Target<'_> {
         }
         let number = |value: Option<&Value>| if let Some(Value::Int(n)) = value { *n } else { 0 };
         let is_divided =
-            self.protocol.totals().iter().any(|total| total.role == self.seat.role && total.name == name);
-        let partitions = self.deployment.roles[usize::from(self.seat.role)].partitions;
+            self.protocol.totals().iter().any(|total| total.role == self.position.role && total.name == name);
+        let partitions = self.deployment.roles[usize::from(self.position.role)].partitions;
         let value = match function {
             "max" => parts.into_iter().max(),
             "min" => parts.into_iter().min(),
-            _ if is_divided && self.seat.partition > 0 && partitions > 1 => None,
+            _ if is_divided && self.position.partition > 0 && partitions > 1 => None,
             _ => {
                 let first = number(initial.as_ref());
                 let sum = parts
@@ -163,8 +165,8 @@ impl Target<'_> {
         let copy = &self.protocol.copies()[copy];
         let mut undivided = self.deployment.clone();
         undivided.roles.iter_mut().for_each(|role| role.partitions = 1);
-        let seat = NodePosition { role: copy.role, partition: 0, ..self.seat };
-        let mut node = empty_node(self.protocol, &undivided, seat);
+        let position = NodePosition { role: copy.role, partition: 0, ..self.position };
+        let mut node = empty_node(self.protocol, &undivided, position);
         // A view that no rule reads in full is stored only for tracing.
         node.trace(true);
         for chunk in chunks {
@@ -178,14 +180,19 @@ impl Target<'_> {
                 copy.source
             ));
         };
-        let (table, partitions) =
-            (copy.source.replace('.', "_"), self.deployment.roles[usize::from(self.seat.role)].partitions);
-        let info =
-            self.protocol.tables().into_iter().find(|info| info.role == self.seat.role && info.name == table);
+        let (table, partitions) = (
+            copy.source.replace('.', "_"),
+            self.deployment.roles[usize::from(self.position.role)].partitions,
+        );
+        let info = self
+            .protocol
+            .tables()
+            .into_iter()
+            .find(|info| info.role == self.position.role && info.name == table);
         match info.map(|info| info.routing).filter(|_| partitions > 1 && !self.protocol.is_sharded()) {
             Some(TableRouting::By(route)) => {
                 rows.retain(|row| {
-                    route(row).is_some_and(|by| partition_of(by, partitions) == self.seat.partition)
+                    route(row).is_some_and(|by| partition_of(by, partitions) == self.position.partition)
                 });
             }
             Some(TableRouting::Unsaid) if !rows.is_empty() => {
@@ -214,19 +221,19 @@ impl Target<'_> {
 
     /// Fails if a node of the new program could not recover from the image.
     pub fn try_out(&self, image: Image) -> Result<()> {
-        let mut node = empty_node(self.protocol, self.deployment, self.seat);
+        let mut node = empty_node(self.protocol, self.deployment, self.position);
         node.restore(image.pieces.into_iter().collect()).map_err(|error| self.unreadable(error))
     }
 
     /// Writes a data directory with this image, whose next start exceeds `incarnation`.
-    pub fn write(&self, image: &Image, folder: &Path, incarnation: u64, is_replaced: bool) -> Result<()> {
+    pub fn write(&self, image: &Image, node_dir: &Path, incarnation: u64, is_replaced: bool) -> Result<()> {
         let write = || -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
-            let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(folder)?);
-            let identity = store::identity(self.protocol, self.deployment, self.seat);
+            let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(node_dir)?);
+            let identity = store::identity(self.protocol, self.deployment, self.position);
             claim(&mut disk, &identity, incarnation - 1, is_replaced)?;
             write_note(&mut disk, store::VERSION, &store::version(self.protocol))?;
             image.samples.iter().try_for_each(|text| write_note(&mut disk, store::ROUTING, text))?;
-            Program::of(self.protocol, self.seat.role).write(&mut disk)?;
+            Program::of(self.protocol, self.position.role).write(&mut disk)?;
             let (_, mut log) =
                 Log::open(disk, &identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;
             if !image.pieces.is_empty() {

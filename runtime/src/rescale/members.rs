@@ -47,19 +47,21 @@ impl Members {
         family: &dyn Fn(&str) -> Option<u16>,
     ) -> Result<Directory> {
         let (infos, layout, mut lines) = (protocol.role_infos(), deployment.layout(), String::new());
-        for seat in positions(deployment) {
-            let (whole, node) =
-                (infos[usize::from(seat.role)].whole.unwrap_or(seat.role), deployment.seat_name(seat));
+        for position in positions(deployment) {
+            let (whole, node) = (
+                infos[usize::from(position.role)].whole.unwrap_or(position.role),
+                deployment.node_name(position),
+            );
             let is_sibling = |old: &&String| {
                 Name::parse(old)
-                    .is_some_and(|old| old.instance == seat.instance && family(&old.role) == Some(whole))
+                    .is_some_and(|old| old.instance == position.instance && family(&old.role) == Some(whole))
             };
             let old = Vec::from_iter(self.0.keys().filter(is_sibling).map(|old| &self.0[old]));
             let Some(&newest) = old.iter().max() else { continue };
             if old.iter().any(|entry| entry.address.is_none() != newest.address.is_none()) {
-                return partly_removed(protocol.roles()[usize::from(whole)], seat.instance);
+                return partly_removed(protocol.roles()[usize::from(whole)], position.instance);
             }
-            let (in_file, index) = (address_in_file(deployment, seat), layout.index(seat));
+            let (in_file, index) = (address_in_file(deployment, position), layout.index(position));
             let (version, address) = match (self.0.get(&node), newest.address) {
                 (_, None) => (newest.version, "-".to_string()),
                 (Some(Entry { address: Some(is), version, .. }), _) => match in_file {
@@ -95,9 +97,9 @@ pub(super) fn partly_removed<T>(role: &str, instance: u32) -> Result<T> {
     ))
 }
 
-fn address_in_file(deployment: &Deployment, seat: NodePosition) -> Option<std::net::SocketAddr> {
-    let role = &deployment.roles[usize::from(seat.role)];
+fn address_in_file(deployment: &Deployment, position: NodePosition) -> Option<std::net::SocketAddr> {
+    let role = &deployment.roles[usize::from(position.role)];
     let is_complete = role.addresses.len() == (role.instances * role.partitions) as usize;
-    let address = role.addresses.get((seat.instance * role.partitions + seat.partition) as usize);
+    let address = role.addresses.get((position.instance * role.partitions + position.partition) as usize);
     address.copied().filter(|address| is_complete && address.port() != 0)
 }

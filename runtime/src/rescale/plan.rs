@@ -65,7 +65,7 @@ pub(super) struct Plan {
 /// The positions of all nodes.
 pub(super) fn positions(deployment: &Deployment) -> impl Iterator<Item = NodePosition> + use<> {
     let layout = deployment.layout();
-    (0..layout.nodes()).filter_map(move |node| layout.seat(NodeIndex(node)))
+    (0..layout.nodes()).filter_map(move |node| layout.position(NodeIndex(node)))
 }
 
 /// The inputs of a plan.
@@ -106,14 +106,16 @@ impl Planner<'_> {
         self.check_unused(&roles, &used, &mut plan)?;
         let layout = self.deployment.layout();
         for (old, node) in roles.iter().flat_map(|old| old.nodes.iter().map(move |node| (old, node))) {
-            let seat =
+            let position =
                 old.family.map(|role| NodePosition { role, instance: node.name.instance, partition: 0 });
-            if seat.is_some_and(|seat| directory.is_absent(layout.index(seat).0)) {
+            if position.is_some_and(|position| directory.is_absent(layout.index(position).0)) {
                 return partly_removed(old.name, node.name.instance);
             }
         }
-        for seat in positions(self.deployment).filter(|seat| !directory.is_absent(layout.index(*seat).0)) {
-            plan.targets.insert(self.deployment.seat_name(seat), self.is_replaced(&roles, seat));
+        for position in
+            positions(self.deployment).filter(|position| !directory.is_absent(layout.index(*position).0))
+        {
+            plan.targets.insert(self.deployment.node_name(position), self.is_replaced(&roles, position));
         }
         Ok(plan)
     }
@@ -411,7 +413,8 @@ impl Planner<'_> {
                     });
                     continue;
                 }
-                // A key is away only while messages are in flight, and the lock table of `carry` may not exist any more.
+                // A key is away only while messages are in flight, and the lock table of `carry` may not exist any
+                // more.
                 let may_drain =
                     !self.is_stopped && old.relations().any(|(_, other)| *other == Purpose::Carried);
                 let is_lost = !is_used && *purpose == Purpose::Data && !old.is_copy(name, roles);
@@ -434,14 +437,14 @@ impl Planner<'_> {
     }
 
     /// Whether a new node takes over only from nodes that lost their state, and have not yet recorded that.
-    fn is_replaced(&self, roles: &[OldRole<'_>], seat: NodePosition) -> bool {
-        let family = roles.iter().filter(|old| old.family == Some(self.whole(seat.role)));
-        let own = family.clone().find(|old| self.stays(old, seat.role));
+    fn is_replaced(&self, roles: &[OldRole<'_>], position: NodePosition) -> bool {
+        let family = roles.iter().filter(|old| old.family == Some(self.whole(position.role)));
+        let own = family.clone().find(|old| self.stays(old, position.role));
         let mut sources = family.filter(|old| own.is_none_or(|own| own.name == old.name)).flat_map(|old| {
             let groups = if own.is_some() { old.partitions } else { old.shards() };
             old.nodes.iter().filter(move |node| {
-                node.name.instance == seat.instance
-                    && node.name.partition.unwrap_or(0) % groups == seat.partition % groups
+                node.name.instance == position.instance
+                    && node.name.partition.unwrap_or(0) % groups == position.partition % groups
             })
         });
         sources.next().is_some_and(|first| first.is_replaced) && sources.all(|node| node.is_replaced)

@@ -36,7 +36,8 @@ impl Name {
 pub(super) struct OldNode {
     pub node: String,
     pub name: Name,
-    pub folder: PathBuf,
+    #[serde(rename = "folder")]
+    pub node_dir: PathBuf,
     /// The index of its host.
     pub host: usize,
     /// Its role's instances and partitions, according to the node list.
@@ -91,7 +92,7 @@ pub(super) fn inventory(directories: &Directories<'_>, from: &str) -> Result<Inv
                 log::owner(&mut Unlocked(path.clone())).map_err(|error| unopened(&name, error.into()))?;
             if owner.deployment == deployment.name && owner.protocol == from {
                 found.nodes.push(name);
-            } else if deployment.find_seat(&name).is_some() {
+            } else if deployment.find_node(&name).is_some() {
                 return refused(format!(
                     "{} belongs to the deployment `{}` of `{}`, not to `{}` of `{from}`\n  \
                      help: name the deployment file with which it ran, or move the directory away",
@@ -118,12 +119,12 @@ pub(super) fn read(
     (from, node): (&str, &str),
     is_stopped: bool,
 ) -> Result<(OldNode, Contents)> {
-    let (deployment, folder) = (directories.deployment, directories.data_dir.join(node));
+    let (deployment, node_dir) = (directories.deployment, directories.data_dir.join(node));
     let name = Name::parse(node).expect("the inventory has only names of nodes");
     let failed = |error: StoreError| unopened(node, error);
     let mut disk = match is_stopped {
         true => directories.open(node).map_err(|error| failed(error.into()))?,
-        false => Box::new(Unlocked(folder.clone())),
+        false => Box::new(Unlocked(node_dir.clone())),
     };
     let identity = Identity {
         deployment: deployment.name.clone(),
@@ -134,7 +135,7 @@ pub(super) fn read(
     let recovered = if is_stopped {
         log::read(&mut disk, &identity)
     } else {
-        Unlocked(folder.clone()).recover(&identity)
+        Unlocked(node_dir.clone()).recover(&identity)
     };
     let recovered = recovered.map_err(|error| failed(error.into()))?;
     let list = Nodes::of(directories.data_dir).map_err(storage_error(directories.data_dir.display()))?;
@@ -154,7 +155,7 @@ pub(super) fn read(
     let contents = contents.map_err(|error| RescaleError::Rebuild(node.into(), error))?;
     if is_stopped {
         let list = deployment.storage.is_none().then_some(&list);
-        store::check_final(&mut disk, list, node, &folder, !contents.catalog.is_empty()).map_err(failed)?;
+        store::check_final(&mut disk, list, node, &node_dir, !contents.catalog.is_empty()).map_err(failed)?;
     }
     let relations = contents.catalog.relation_names().zip(&contents.relations).map(|(relation, rows)| {
         let hash = |row: &[u8]| {
@@ -184,7 +185,7 @@ pub(super) fn read(
         extent: (extent.epoch, extent.record),
         met: store::known_positions(&mut disk).map_err(|error| failed(error.into()))?,
         name,
-        folder,
+        node_dir,
     };
     Ok((old, contents))
 }

@@ -68,25 +68,25 @@ pub(super) fn data_tables(protocol: &dyn Protocol, role: u16) -> Vec<TableInfo> 
 /// suffices.
 pub(crate) fn misplaced(
     protocol: &dyn Protocol,
-    seat: NodePosition,
+    position: NodePosition,
     partitions: u32,
     node: &dyn Node,
 ) -> Option<&'static str> {
     let has_strays = |table: &&TableInfo| {
         let TableRouting::By(route) = table.routing else { return false };
         let rows = node.some_rows(table.name, 0, 10_000).unwrap_or_default();
-        rows.iter().filter_map(route).any(|by| partition_of(by, partitions) != seat.partition)
+        rows.iter().filter_map(route).any(|by| partition_of(by, partitions) != position.partition)
     };
-    data_tables(protocol, seat.role).iter().find(has_strays).map(|table| table.name)
+    data_tables(protocol, position.role).iter().find(has_strays).map(|table| table.name)
 }
 
 /// A node with empty state.
 pub(super) fn empty_node(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
 ) -> Box<dyn Node> {
-    protocol.node(Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), seat) })
+    protocol.node(Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), position) })
 }
 
 /// The values of columns that stored rows lack: the declared default, or else a variable's initial value.
@@ -98,9 +98,9 @@ impl InitialValues {
         let mut all = Vec::new();
         for relation in protocol.logged() {
             let last = deployment.roles[usize::from(relation.role)].instances.saturating_sub(1);
-            let seat = NodePosition { role: relation.role, instance: instance.min(last), partition: 0 };
+            let position = NodePosition { role: relation.role, instance: instance.min(last), partition: 0 };
             let rows = match relation.key {
-                0 => empty_node(protocol, deployment, seat).rows(relation.name).unwrap_or_default(),
+                0 => empty_node(protocol, deployment, position).rows(relation.name).unwrap_or_default(),
                 _ => Vec::new(),
             };
             let row = rows.first().and_then(|row| items(row, relation.columns.len()));

@@ -20,7 +20,7 @@ pub(crate) const LOCK: &str = "lock";
 #[derive(Debug)]
 pub struct FsDisk {
     path: PathBuf,
-    folder: Arc<Folder>,
+    data_dir: Arc<DataDir>,
     current: Option<Current>,
     /// The lock, which is held while any handle exists.
     lock: Arc<File>,
@@ -48,7 +48,8 @@ fn look_up(path: &Path) -> io::Result<(FileId, u64)> {
     fs::metadata(path).map(|file| (id(&file), file.len()))
 }
 
-/// Makes the name of a new file or directory durable, by fsyncing each directory on its path. A file's contents are not synced.
+/// Makes the name of a new file or directory durable, by fsyncing each directory on its path. A file's contents are not
+/// synced.
 ///
 /// Ancestors that already existed are included, because the process that created them may not have synced them yet.
 pub fn sync_directories(path: &Path) -> io::Result<()> {
@@ -74,9 +75,9 @@ pub fn sync_directories(path: &Path) -> io::Result<()> {
 /// An open directory. Files are opened relative to this handle, not by path, so a directory that is mounted or renamed
 /// into its place stays untouched.
 #[derive(Debug)]
-struct Folder(File);
+struct DataDir(File);
 
-impl Folder {
+impl DataDir {
     fn open(&self, name: &str, flags: OFlag) -> io::Result<File> {
         Ok(openat(&self.0, name, flags | OFlag::O_CLOEXEC, Mode::from_bits_truncate(0o600))?.into())
     }
@@ -109,9 +110,9 @@ impl Folder {
             // The runtime creates only UTF-8 names.
             let Ok(name) = entry.file_name().to_str() else { continue };
             // Not every file system reports the entry's type.
-            let no_folder =
+            let is_not_directory =
                 || self.open(name, OFlag::O_DIRECTORY).is_err_and(|e| e.kind() == ErrorKind::NotADirectory);
-            if entry.file_type().map_or_else(no_folder, |kind| kind == Type::File) {
+            if entry.file_type().map_or_else(is_not_directory, |kind| kind == Type::File) {
                 names.push(name.to_owned());
             }
         }
@@ -148,15 +149,15 @@ impl FsDisk {
         made.map_err(|error| fault("create the directory", &shown, &error))?;
         // Otherwise a power failure could lose the directory, with the first commits in it.
         sync_directories(path).map_err(|error| fault("sync the parent of", &shown, &error))?;
-        let folder = Arc::new(Folder(File::open(path).map_err(|error| fault("open", &shown, &error))?));
-        let lock = folder.open(LOCK, OFlag::O_CREAT | OFlag::O_WRONLY);
+        let data_dir = Arc::new(DataDir(File::open(path).map_err(|error| fault("open", &shown, &error))?));
+        let lock = data_dir.open(LOCK, OFlag::O_CREAT | OFlag::O_WRONLY);
         let lock = lock.map_err(|error| fault("open the lock of", &shown, &error))?;
         lock.try_lock().map_err(|error| match error {
             fs::TryLockError::WouldBlock => DiskError {
                 op: "lock",
                 name: shown.clone(),
                 kind: DiskErrorKind::Other(
-                    match String::from_utf8_lossy(&folder.read(LOCK).unwrap_or_default()).trim() {
+                    match String::from_utf8_lossy(&data_dir.read(LOCK).unwrap_or_default()).trim() {
                         "" => "another process uses this data directory".into(),
                         process => format!("process {process} uses this data directory"),
                     },
@@ -169,7 +170,7 @@ impl FsDisk {
             lock.set_len(0).and_then(|()| lock.write_all_at(std::process::id().to_string().as_bytes(), 0));
         let file = lock.metadata().map_err(|error| fault("look at the lock of", &shown, &error))?;
         let lock_id = id(&file);
-        Ok(FsDisk { path: path.to_owned(), folder, current: None, lock: Arc::new(lock), lock_id })
+        Ok(FsDisk { path: path.to_owned(), data_dir, current: None, lock: Arc::new(lock), lock_id })
     }
 
     fn changed(&self) -> DiskError {
@@ -180,7 +181,7 @@ impl FsDisk {
 
     fn file(&mut self, op: &'static str, name: &str) -> Result<&mut Current, DiskError> {
         if self.current.as_ref().is_none_or(|current| current.name != name) {
-            let file = self.folder.open(name, OFlag::O_WRONLY).and_then(|file| Current::new(name, file));
+            let file = self.data_dir.open(name, OFlag::O_WRONLY).and_then(|file| Current::new(name, file));
             self.current = Some(file.map_err(|error| fault(op, name, &error))?);
         }
         Ok(self.current.as_mut().expect("opened above"))
@@ -199,22 +200,22 @@ pub(crate) fn fault(op: &'static str, name: &str, error: &io::Error) -> DiskErro
 
 impl Disk for FsDisk {
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
-        self.folder.files().map_err(|error| fault("list", "the data directory", &error))
+        self.data_dir.files().map_err(|error| fault("list", "the data directory", &error))
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
-        self.folder.read(name).map_err(|error| fault("read", name, &error))
+        self.data_dir.read(name).map_err(|error| fault("read", name, &error))
     }
     fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
-        self.folder.read_pieces(name).map_err(|error| fault("read", name, &error))
+        self.data_dir.read_pieces(name).map_err(|error| fault("read", name, &error))
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         // An existing file is replaced, not emptied: its old contents must not return under a new length.
         self.current = None;
-        match self.folder.remove(name) {
+        match self.data_dir.remove(name) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(fault("replace", name, &error)),
             _ => {}
         }
-        let file = self.folder.open(name, OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY);
+        let file = self.data_dir.open(name, OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY);
         let file = file.and_then(|file| Current::new(name, file));
         self.current = Some(file.map_err(|error| fault("create", name, &error))?);
         Ok(())
@@ -245,7 +246,7 @@ impl Disk for FsDisk {
     }
     /// The time of creation, where the file system records it. Inode numbers are reused, and not always stable.
     fn identity(&mut self, name: &str) -> Option<String> {
-        let file = self.folder.open(name, OFlag::O_RDONLY).and_then(|file| file.metadata()).ok()?;
+        let file = self.data_dir.open(name, OFlag::O_RDONLY).and_then(|file| file.metadata()).ok()?;
         let created = file.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
         Some(
             created.map_or_else(
@@ -256,21 +257,21 @@ impl Disk for FsDisk {
     }
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         self.current = None;
-        renameat(&self.folder.0, from, &self.folder.0, to)
+        renameat(&self.data_dir.0, from, &self.data_dir.0, to)
             .map_err(|error| fault("rename", from, &error.into()))
     }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         if self.current.as_ref().is_some_and(|current| current.name == name) {
             self.current = None;
         }
-        self.folder.remove(name).map_err(|error| fault("remove", name, &error))
+        self.data_dir.remove(name).map_err(|error| fault("remove", name, &error))
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
-        self.folder.0.sync_all().map_err(|error| fault("sync", "the data directory", &error))
+        self.data_dir.0.sync_all().map_err(|error| fault("sync", "the data directory", &error))
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
-        let (path, folder, lock) = (self.path.clone(), self.folder.clone(), self.lock.clone());
-        Ok(Box::new(FsDisk { path, folder, current: None, lock, ..*self }))
+        let (path, data_dir, lock) = (self.path.clone(), self.data_dir.clone(), self.lock.clone());
+        Ok(Box::new(FsDisk { path, data_dir, current: None, lock, ..*self }))
     }
     fn nonce(&mut self) -> u64 {
         // `RandomState` is seeded from the system's random number generator.

@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-static FOLDERS: Mutex<BTreeMap<PathBuf, SimDisk>> = Mutex::new(BTreeMap::new());
+static DISKS: Mutex<BTreeMap<PathBuf, SimDisk>> = Mutex::new(BTreeMap::new());
 
-/// Mounts a simulated disk at `folder` within this process, and returns a handle to it.
-pub(crate) fn mount(folder: &Path) -> SimDisk {
+/// Mounts a simulated disk at `dir` within this process, and returns a handle to it.
+pub(crate) fn mount(dir: &Path) -> SimDisk {
     let disk = SimDisk::new();
-    FOLDERS.lock().expect("no test panics here").insert(folder.to_owned(), disk.clone());
+    DISKS.lock().expect("no test panics here").insert(dir.to_owned(), disk.clone());
     disk
 }
 
-/// The simulated disk that is mounted at `folder`, if any.
-pub(super) fn disk(folder: &Path) -> Option<Box<dyn Disk>> {
-    let folders = FOLDERS.lock().expect("no test panics here");
-    folders.get(folder).map(|disk| Box::new(Slow(disk.clone())) as Box<dyn Disk>)
+/// The simulated disk that is mounted at `dir`, if any.
+pub(super) fn disk(dir: &Path) -> Option<Box<dyn Disk>> {
+    let dirs = DISKS.lock().expect("no test panics here");
+    dirs.get(dir).map(|disk| Box::new(Slow(disk.clone())) as Box<dyn Disk>)
 }
 
 /// Delays fsyncs, so that a crash has unsynced writes to lose.

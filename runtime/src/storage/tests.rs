@@ -9,10 +9,10 @@ fn identity() -> Identity {
 }
 
 /// A temporary data directory.
-struct Folder(TempDir);
-impl Folder {
-    fn new(name: &str) -> Folder {
-        Folder(TempDir::new(&format!("storage-{name}")))
+struct DataDir(TempDir);
+impl DataDir {
+    fn new(name: &str) -> DataDir {
+        DataDir(TempDir::new(&format!("storage-{name}")))
     }
     fn open(&self) -> Result<(Recovered, Wal), OpenError> {
         open(open_disk(&self.0)?)
@@ -27,18 +27,18 @@ fn open(disk: Box<dyn Disk>) -> Result<(Recovered, Wal), OpenError> {
 
 #[test]
 fn records_are_recovered() {
-    let folder = Folder::new("return");
+    let dir = DataDir::new("return");
     let mut expected = Vec::new();
-    for life in 1..=3u64 {
-        let (recovered, mut wal) = folder.open().expect("opens");
-        assert_eq!(recovered.incarnation, life);
+    for incarnation in 1..=3u64 {
+        let (recovered, mut wal) = dir.open().expect("opens");
+        assert_eq!(recovered.incarnation, incarnation);
         let image = recovered.snapshot.map_or(Vec::new(), |stored| stored.whole());
         let mut found = Vec::from_iter(image.as_chunks::<8>().0.iter().map(|n| u64::from_le_bytes(*n)));
         found.extend(recovered.records.iter().map(|(tick, _)| *tick));
         assert_eq!(found, expected);
         for _ in 0..100 {
             let tick = expected.len() as u64;
-            wal.append(tick, &mut vec![life as u8; 40]);
+            wal.append(tick, &mut vec![incarnation as u8; 40]);
             expected.push(tick);
             if tick.is_multiple_of(7) {
                 wal.sync();
@@ -55,7 +55,7 @@ fn records_are_recovered() {
         let stats = wal.stats();
         assert_eq!(stats.records, 100);
         assert!(stats.groups >= 2 && stats.snapshots >= 1, "{stats:?}");
-        match life {
+        match incarnation {
             1 => wal.close().expect("closes"),
             _ => drop(wal),
         }
@@ -99,12 +99,12 @@ fn groups_do_not_wait_for_a_snapshot() {
 
 #[test]
 fn a_data_directory_is_locked() {
-    let folder = Folder::new("lock");
-    let (_, wal) = folder.open().expect("opens");
-    let error = folder.open().err().expect("locked").to_string();
+    let dir = DataDir::new("lock");
+    let (_, wal) = dir.open().expect("opens");
+    let error = dir.open().err().expect("locked").to_string();
     assert!(error.ends_with(&format!("process {} uses this data directory", std::process::id())), "{error}");
     drop(wal);
-    folder.open().expect("opens again");
+    dir.open().expect("opens again");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_full_disk_is_reported_and_stays() {
 #[test]
 fn a_truncated_file_fails_the_next_fsync() {
     for at in [100, 4090, 4096] {
-        let error = write_after(Folder::new("cut"), at, |log| std::fs::write(log, []));
+        let error = write_after(DataDir::new("cut"), at, |log| std::fs::write(log, []));
         assert!(error.to_string().contains("truncated"), "{error}");
     }
 }
@@ -134,7 +134,7 @@ fn a_truncated_file_fails_the_next_fsync() {
 /// `rsync` replaces files in this way. Later writes would go to an unlinked file.
 #[test]
 fn a_replaced_file_fails_the_next_fsync() {
-    let error = write_after(Folder::new("copied"), 100, |log| {
+    let error = write_after(DataDir::new("copied"), 100, |log| {
         let copy = log.with_extension("copy");
         std::fs::copy(log, &copy).and_then(|_| std::fs::rename(copy, log))
     });
@@ -142,13 +142,13 @@ fn a_replaced_file_fails_the_next_fsync() {
 }
 
 /// Applies `change` to a 4096-byte file, and returns the error of the next write and fsync.
-fn write_after(folder: Folder, at: u64, change: fn(&Path) -> std::io::Result<()>) -> DiskError {
-    let mut disk = FsDisk::open(&folder.0).expect("a folder");
+fn write_after(dir: DataDir, at: u64, change: fn(&Path) -> std::io::Result<()>) -> DiskError {
+    let mut disk = FsDisk::open(&dir.0).expect("a folder");
     disk.create("log")
         .and_then(|()| disk.write("log", 0, &[0; 4096]))
         .and_then(|()| disk.sync("log"))
         .expect("room");
-    change(&folder.0.join("log")).expect("it is there");
+    change(&dir.0.join("log")).expect("it is there");
     disk.write("log", at, b"record").and_then(|()| disk.sync("log")).expect_err("noticed")
 }
 
@@ -183,8 +183,8 @@ fn a_directory_that_replaces_an_open_one_stays_untouched() {
 
 #[test]
 fn a_torn_line_does_not_spoil_the_next() {
-    let folder = Folder::new("lines");
-    let path = folder.0.join("lines");
+    let dir = DataDir::new("lines");
+    let path = dir.0.join("lines");
     let long = "x".repeat(10_000);
     for (left, stays) in
         [("", ""), ("a\n", "a\n"), ("a\nb", "a\n"), (&long, ""), (&format!("a\n{long}"), "a\n")]
@@ -198,9 +198,9 @@ fn a_torn_line_does_not_spoil_the_next() {
 
 #[test]
 fn records_stay_unless_their_events_are_on_the_disk() {
-    let folder = Folder::new("told");
-    let (_, mut wal) = folder.open().expect("opens");
-    let path = folder.0.join("events/a.events");
+    let dir = DataDir::new("told");
+    let (_, mut wal) = dir.open().expect("opens");
+    let path = dir.0.join("events/a.events");
     wal.sync_before_snapshots(Arc::new(open_lines(&path).expect("opens")));
     let mut snapshot = |tick: u64| {
         wal.append(tick, &mut vec![1]);
@@ -216,6 +216,6 @@ fn records_stay_unless_their_events_are_on_the_disk() {
     std::fs::remove_file(&path).expect("removed");
     assert!(snapshot(2).is_err_and(|error| error.to_string().contains("`events_dir`: it was removed")));
     drop(wal);
-    let (recovered, _) = folder.open().expect("opens");
+    let (recovered, _) = dir.open().expect("opens");
     assert!(recovered.snapshot.is_some() && recovered.records.iter().map(|(tick, _)| *tick).eq([2]));
 }

@@ -1,8 +1,8 @@
 //! Checks that a data directory is the node's own and latest one, before the node starts on it.
 //!
-//! A node that is [founded](super::founding) a second time, or restored from a copy that nothing here detects, is left to
-//! its peers. They reject it if they remember (in their file `met`) more than it has ([`Extent`]). The rejected directory gets the file `superseded`, so that the
-//! node cannot go on to join peers that remember nothing.
+//! A node that is [founded](super::founding) a second time, or restored from a copy that nothing here detects, is left
+//! to its peers. They reject it if they remember (in their file `met`) more than it has ([`Extent`]). The rejected
+//! directory gets the file `superseded`, so that the node cannot go on to join peers that remember nothing.
 
 use super::StoreError;
 use super::founding::check_founded;
@@ -30,8 +30,8 @@ pub(crate) const SUPERSEDED: &str = "superseded";
 /// Marker in a data directory: a majority of replicas has contradicted the node's state machine.
 pub(crate) const DIVERGED: &str = "diverged";
 
-/// File in a data directory: the arbiter of the last incarnation, if it had one.
-pub(super) const ARBITER: &str = "arbiter";
+/// File in a data directory: the fencing coordinator of the last incarnation, if it had one.
+pub(super) const FENCING_COORDINATOR: &str = "arbiter";
 
 /// File in a data directory: the last known incarnation of each peer.
 pub(super) const MET: &str = "met";
@@ -46,25 +46,29 @@ pub(super) const ORIGINS: usize = 100;
 pub(super) const REFUSED: &str = "refused";
 
 /// Parses a [`MET`] file, and keeps the entries of the nodes in `names`. Returns `None` if the file is damaged.
-pub(super) fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, PeerIncarnation>> {
-    let life = |line: &str| {
+pub(super) fn parse_met(file: &str, names: &[String]) -> Option<BTreeMap<u32, PeerIncarnation>> {
+    let peer = |line: &str| {
         let (name, numbers) = line.split_once(' ')?;
         let node = names.iter().position(|known| known == name)?;
         // Older files have fewer numbers per line.
         let mut numbers = numbers.split(' ').map_while(|number| number.parse().ok());
-        let [incarnation, boot, seat, epoch, record] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
-        Some((node as u32, PeerIncarnation { incarnation, boot, seat, stable: Extent { epoch, record } }))
+        let [incarnation, boot, slot_version, epoch, record] =
+            std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        Some((
+            node as u32,
+            PeerIncarnation { incarnation, boot, slot_version, durable: Extent { epoch, record } },
+        ))
     };
-    Some(unsummed(file)?.lines().filter_map(life).collect())
+    Some(unsummed(file)?.lines().filter_map(peer).collect())
 }
 
 /// The durable position that a data directory knows of each peer, as its epoch and record.
 pub(crate) fn known_positions(disk: &mut Box<dyn Disk>) -> Result<BTreeMap<String, (u64, u64)>, DiskError> {
     let file = read_note(disk, MET)?.unwrap_or_default();
     let names = Vec::from_iter(file.lines().filter_map(|line| Some(line.split_once(' ')?.0.to_string())));
-    let known = lives(&file, &names).unwrap_or_default().into_iter();
+    let known = parse_met(&file, &names).unwrap_or_default().into_iter();
     Ok(known
-        .map(|(node, life)| (names[node as usize].clone(), (life.stable.epoch, life.stable.record)))
+        .map(|(node, peer)| (names[node as usize].clone(), (peer.durable.epoch, peer.durable.record)))
         .collect())
 }
 
@@ -73,41 +77,46 @@ pub(crate) fn check_final(
     disk: &mut Box<dyn Disk>,
     list: Option<&Nodes>,
     node: &str,
-    folder: &Path,
+    node_dir: &Path,
     is_durable: bool,
 ) -> Result<(), StoreError> {
-    if let Some(arbiter) = read_note(disk, ARBITER)?.filter(|_| !is_settled(disk)) {
-        return Err(StoreError::Unsettled(arbiter));
+    if let Some(fencing_coordinator) = read_note(disk, FENCING_COORDINATOR)?.filter(|_| !is_settled(disk)) {
+        return Err(StoreError::Unsettled(fencing_coordinator));
     }
-    list.map_or(Ok(()), |list| check_origin(disk, list, node, folder))?;
+    list.map_or(Ok(()), |list| check_origin(disk, list, node, node_dir))?;
     if is_durable && storage::in_use::is_copy(disk)? {
-        return Err(StoreError::Copied { node: node.into(), folder: folder.into() });
+        return Err(StoreError::Copied { node: node.into(), node_dir: node_dir.into() });
     }
     if read_note(disk, DIVERGED)?.is_some() {
         return Err(StoreError::Diverged(node.into()));
     }
     match read_note(disk, SUPERSEDED)?.filter(|_| is_durable) {
-        Some(by) => Err(superseded(node, by, folder)),
+        Some(by) => Err(superseded(node, by, node_dir)),
         None => Ok(()),
     }
 }
 
-fn superseded(node: &str, by: String, folder: &Path) -> StoreError {
+fn superseded(node: &str, by: String, node_dir: &Path) -> StoreError {
     // On a full disk, the file may exist without its text.
     let by = if by.is_empty() { "another node".into() } else { by };
-    StoreError::Superseded { node: node.into(), by, folder: folder.into() }
+    StoreError::Superseded { node: node.into(), by, node_dir: node_dir.into() }
 }
 
-/// Records the node's arbiter, or fails if the arbiter changes before the last incarnation is settled.
+/// Records the node's fencing coordinator, or fails if the fencing coordinator changes before the last incarnation is
+/// settled.
 ///
-/// Fencing discards everything that the node wrote after the arbiter's decision, which is safe only if no output was
-/// released without that arbiter. So a node may leave an arbiter only when nothing is left to decide.
-pub(crate) fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(), StoreError> {
-    match (read_note(disk, ARBITER)?, arbiter) {
+/// Fencing discards everything that the node wrote after the fencing coordinator's decision, which is safe only if no
+/// output was released without that fencing coordinator. So a node may leave a fencing coordinator only when nothing is
+/// left to decide.
+pub(crate) fn follow_fencing_coordinator(
+    disk: &mut Box<dyn Disk>,
+    fencing_coordinator: Option<String>,
+) -> Result<(), StoreError> {
+    match (read_note(disk, FENCING_COORDINATOR)?, fencing_coordinator) {
         (before, now) if before == now => Ok(()),
         (Some(before), _) if !is_settled(disk) => Err(StoreError::Unsettled(before)),
-        (_, None) => Ok(disk.remove(ARBITER).and_then(|()| disk.sync_dir())?),
-        (_, Some(now)) => Ok(write_note(disk, ARBITER, &now)?),
+        (_, None) => Ok(disk.remove(FENCING_COORDINATOR).and_then(|()| disk.sync_dir())?),
+        (_, Some(now)) => Ok(write_note(disk, FENCING_COORDINATOR, &now)?),
     }
 }
 
@@ -126,17 +135,17 @@ fn check_origin(
     disk: &mut Box<dyn Disk>,
     begun: &Nodes,
     node: &str,
-    folder: &Path,
+    node_dir: &Path,
 ) -> Result<(), StoreError> {
     let Some(&origin) = origins(disk)?.first() else { return Ok(()) };
     let (known, refused) = (begun.listed(node, ORIGIN), begun.listed(node, REFUSED));
     let unused = !disk.list()?.iter().any(|name| name.ends_with(".log"));
-    let (node, folder) = (node.to_owned(), folder.to_owned());
+    let (node, node_dir) = (node.to_owned(), node_dir.to_owned());
     match known.contains(&origin) {
         // `replace` created this directory, but the node then ran with another one, such as a volume mounted over it.
-        true if unused && known.last() != Some(&origin) => Err(StoreError::Gone { node, folder }),
+        true if unused && known.last() != Some(&origin) => Err(StoreError::Gone { node, node_dir }),
         false if known.iter().any(|origin| !refused.contains(origin)) => {
-            Err(StoreError::Foreign { node, folder })
+            Err(StoreError::Foreign { node, node_dir })
         }
         _ => Ok(()),
     }
@@ -153,20 +162,20 @@ pub(super) fn origins(disk: &mut Box<dyn Disk>) -> Result<Vec<u64>, DiskError> {
 
 /// The marker file next to a data directory that is only a copy of state in the log service. Each start recreates such
 /// a copy.
-pub(crate) fn copy_mark(folder: &Path) -> PathBuf {
-    folder.with_added_extension("copy")
+pub(crate) fn copy_mark(node_dir: &Path) -> PathBuf {
+    node_dir.with_added_extension("copy")
 }
 
 /// Fails if `storage` was added or removed: a data directory is either the original or a copy for its whole lifetime.
-fn check_storage(deployment: &Deployment, folder: &Path) -> Result<(), StoreError> {
-    match (deployment.storage.is_some(), copy_mark(folder).exists()) {
-        (false, true) => Err(StoreError::Copy(folder.to_owned())),
-        (true, false) if !is_new(&mut storage::open_disk(folder)?)? => {
-            Err(StoreError::Original(folder.to_owned()))
+fn check_storage(deployment: &Deployment, node_dir: &Path) -> Result<(), StoreError> {
+    match (deployment.storage.is_some(), copy_mark(node_dir).exists()) {
+        (false, true) => Err(StoreError::Copy(node_dir.to_owned())),
+        (true, false) if !is_new(&mut storage::open_disk(node_dir)?)? => {
+            Err(StoreError::Original(node_dir.to_owned()))
         }
-        (true, false) => File::create(copy_mark(folder))
+        (true, false) => File::create(copy_mark(node_dir))
             .and_then(|mark| mark.sync_all())
-            .and_then(|()| storage::sync_directories(&copy_mark(folder)))
+            .and_then(|()| storage::sync_directories(&copy_mark(node_dir)))
             .map_err(|error| StoreError::Data(deployment.data_dir.clone(), error)),
         _ => Ok(()),
     }
@@ -183,11 +192,11 @@ const ADDRESS: &str = "address";
 /// owner. Peers would report the move too late.
 fn signpost<T: Default>(
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     work: impl FnOnce(&mut Box<dyn Disk>) -> Result<T, DiskError>,
 ) -> Result<T, StoreError> {
     let Some(logs) = &deployment.storage else { return Ok(T::default()) };
-    let name = format!("{}.{ADDRESS}", deployment.seat_name(seat));
+    let name = format!("{}.{ADDRESS}", deployment.node_name(position));
     let copy = deployment.data_dir.join(format!("{name}-{}", std::process::id()));
     let disk = storage::open_in_log(logs, &format!("{}/{name}", deployment.name), &copy);
     let done = disk.and_then(|mut disk| work(&mut disk));
@@ -199,16 +208,16 @@ fn signpost<T: Default>(
 /// Records that the node's state in the log service may be opened only at `address`.
 pub(crate) fn place(
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     address: SocketAddr,
-    untold: &Directory,
+    unannounced: &Directory,
 ) -> Result<(), StoreError> {
-    let text = format!("{address}\n{untold}");
+    let text = format!("{address}\n{unannounced}");
     let write = |disk: &mut _| Ok(write_note(disk, ADDRESS, &text).err());
     // A concurrent start that reads the signpost makes the write fail, and a service manager restarts the node
     // repeatedly.
     let mut tries = 0;
-    while let Some(error) = signpost(deployment, seat, write)? {
+    while let Some(error) = signpost(deployment, position, write)? {
         tries += 1;
         if tries == 20 {
             return Err(error.into());
@@ -221,32 +230,35 @@ pub(crate) fn place(
 /// itself.
 pub(crate) fn check_place(
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     here: SocketAddr,
 ) -> Result<Directory, StoreError> {
-    check_storage(deployment, &deployment.node_dir(seat))?;
-    let text = signpost(deployment, seat, |disk| read_note(disk, ADDRESS))?.unwrap_or_default();
-    let (address, untold) = text.split_once('\n').unwrap_or((&text, ""));
+    check_storage(deployment, &deployment.node_dir(position))?;
+    let text = signpost(deployment, position, |disk| read_note(disk, ADDRESS))?.unwrap_or_default();
+    let (address, unannounced) = text.split_once('\n').unwrap_or((&text, ""));
     match address.parse() {
         Ok(address) if address != here => Err(StoreError::Elsewhere(address)),
-        _ => Ok(untold.parse::<Directory>().unwrap_or_default().change_of(deployment.layout().index(seat).0)),
+        _ => Ok(unannounced
+            .parse::<Directory>()
+            .unwrap_or_default()
+            .change_of(deployment.layout().index(position).0)),
     }
 }
 
 /// The owner of a node's data directory.
-pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> Identity {
+pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, position: NodePosition) -> Identity {
     Identity {
         deployment: deployment.name.clone(),
         protocol: protocol.name().to_string(),
-        node: deployment.seat_name(seat),
-        catalog: Catalog::of(protocol, seat.role).encode(),
+        node: deployment.node_name(position),
+        catalog: Catalog::of(protocol, position.role).encode(),
     }
 }
 
-/// Whether the node has state that others depend on: durable rows, or an arbiter's decisions.
-pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> bool {
-    !Catalog::of(protocol, seat.role).is_empty()
-        || deployment.arbiter(protocol) == Some(deployment.layout().index(seat))
+/// Whether the node has state that others depend on: durable rows, or a fencing coordinator's decisions.
+pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, position: NodePosition) -> bool {
+    !Catalog::of(protocol, position.role).is_empty()
+        || deployment.fencing_coordinator(protocol) == Some(deployment.layout().index(position))
 }
 
 /// Fails if a node that is known to have run has lost its data directory. Creates nothing, since a new directory would
@@ -256,60 +268,61 @@ pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, seat: N
 pub(crate) fn check_present(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     has_seen: bool,
 ) -> Result<(), StoreError> {
     if deployment.durability == Durability::Off || deployment.storage.is_some() {
         return Ok(());
     }
-    let (folder, node) = (deployment.node_dir(seat), deployment.seat_name(seat));
-    let is_empty = |folder: &Path| match fs::read_dir(folder) {
+    let (node_dir, node) = (deployment.node_dir(position), deployment.node_name(position));
+    let is_empty = |node_dir: &Path| match fs::read_dir(node_dir) {
         Ok(mut files) => files.all(|file| file.is_ok_and(|file| file.file_name() == storage::LOCK)),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     let is_listed = || Nodes::of(&deployment.data_dir).is_ok_and(|begun| begun.has(&node));
-    let gone = match may_lose(protocol, deployment, seat) {
+    let gone = match may_lose(protocol, deployment, position) {
         false => has_seen && is_empty(&deployment.data_dir),
-        true => is_empty(&folder) && (has_seen || is_listed()),
+        true => is_empty(&node_dir) && (has_seen || is_listed()),
     };
     // If the role was resized, the deployment file is wrong, and the node reports that error instead.
-    let role = &deployment.roles[usize::from(seat.role)];
+    let role = &deployment.roles[usize::from(position.role)];
     let is_resized = || Nodes::of(&deployment.data_dir).is_ok_and(|begun| begun.check_size(role).is_err());
-    if gone && !is_resized() { Err(StoreError::Gone { node, folder }) } else { Ok(()) }
+    if gone && !is_resized() { Err(StoreError::Gone { node, node_dir }) } else { Ok(()) }
 }
 
 /// Opens a node's data directory, and returns it with the lowest incarnation that may start there. Fails if the node
 /// has lost its state.
-pub(crate) fn folder(
+pub(crate) fn open_node_dir(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
 ) -> Result<(Box<dyn Disk>, u64), StoreError> {
-    let (folder, node) = (deployment.node_dir(seat), deployment.seat_name(seat));
+    let (node_dir, node) = (deployment.node_dir(position), deployment.node_name(position));
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);
     let begun = Nodes::of(&deployment.data_dir).map_err(data)?;
-    let (forgets, role) = (!may_lose(protocol, deployment, seat), &deployment.roles[usize::from(seat.role)]);
-    let is_durable = !Catalog::of(protocol, seat.role).is_empty();
+    let (forgets, role) =
+        (!may_lose(protocol, deployment, position), &deployment.roles[usize::from(position.role)]);
+    let is_durable = !Catalog::of(protocol, position.role).is_empty();
     if is_durable {
         begun.check_size(role)?;
     }
     let new_params = begun.check_params(deployment.agreed_params(protocol))?;
-    check_storage(deployment, &folder)?;
-    check_present(protocol, deployment, seat, false)?;
-    let check_founded = || check_founded(protocol, deployment, deployment.layout().index(seat));
+    check_storage(deployment, &node_dir)?;
+    check_present(protocol, deployment, position, false)?;
+    let check_founded = || check_founded(protocol, deployment, deployment.layout().index(position));
     // A new directory would obstruct a restore, so look before opening. A dangling link has an error of its own.
-    let is_unused = match is_new(&mut storage::Unlocked(folder.clone())) {
-        Ok(is_new) => is_new && !folder.join(SUPERSEDED).exists(),
-        Err(error) => error.kind == DiskErrorKind::NotFound && !folder.is_symlink(),
+    let is_unused = match is_new(&mut storage::Unlocked(node_dir.clone())) {
+        Ok(is_new) => is_new && !node_dir.join(SUPERSEDED).exists(),
+        Err(error) => error.kind == DiskErrorKind::NotFound && !node_dir.is_symlink(),
     };
     if deployment.storage.is_none() && is_unused && !begun.has(&node) {
         check_founded()?;
     }
     let mut disk = match &deployment.storage {
-        None => storage::open_disk(&folder)?,
-        Some(logs) => storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &folder)?,
+        None => storage::open_disk(&node_dir)?,
+        Some(logs) => storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &node_dir)?,
     };
-    let identity = identity(protocol, deployment, seat);
+    let identity = identity(protocol, deployment, position);
     check_owner(&mut disk, &identity).map_err(|error| match deployment.storage {
         Some(_) => StoreError::NameTaken(deployment.name.clone()),
         None => error.into(),
@@ -334,11 +347,11 @@ pub(crate) fn folder(
     }
     // Check nodes without durable state too: a foreign `met` file would make healthy peers exit.
     if deployment.storage.is_none() && !(begun_before && new) {
-        check_origin(&mut disk, &begun, &node, &folder)?;
+        check_origin(&mut disk, &begun, &node, &node_dir)?;
     }
     match read_note(&mut disk, SUPERSEDED)? {
-        _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),
-        Some(by) if !forgets => Err(superseded(&node, by, &folder)),
+        _ if begun_before && new && !forgets => Err(StoreError::Gone { node, node_dir }),
+        Some(by) if !forgets => Err(superseded(&node, by, &node_dir)),
         // A node with nothing to lose only needs a higher incarnation than before.
         Some(_) => Ok((disk, begun.later(&node))),
         None if begun_before && new => {
@@ -348,7 +361,9 @@ pub(crate) fn folder(
             claim(&mut disk, &identity, incarnation.saturating_sub(1), false)?;
             Ok((disk, incarnation))
         }
-        None if !forgets && storage::in_use::is_copy(&mut disk)? => Err(StoreError::Copied { node, folder }),
+        None if !forgets && storage::in_use::is_copy(&mut disk)? => {
+            Err(StoreError::Copied { node, node_dir })
+        }
         None => Ok((disk, 0)),
     }
 }

@@ -1,6 +1,6 @@
 //! Why a data directory cannot be used, and what the operator can do.
 
-use super::checks::{ARBITER, ORIGIN, SUPERSEDED, copy_mark};
+use super::checks::{FENCING_COORDINATOR, ORIGIN, SUPERSEDED, copy_mark};
 use crate::storage::{LogError, OpenError};
 use anabranch_core::disk::DiskError;
 use anabranch_core::log::RebuildError;
@@ -23,7 +23,7 @@ pub enum StoreError {
         /// The node's name.
         node: String,
         /// The data directory.
-        folder: PathBuf,
+        node_dir: PathBuf,
     },
     /// The node has no state, and nobody has said that this is its first start.
     NotFounded {
@@ -48,7 +48,7 @@ pub enum StoreError {
         /// The node's name.
         node: String,
         /// The data directory.
-        folder: PathBuf,
+        node_dir: PathBuf,
     },
     /// The state machine of this node has diverged from those of the majority.
     Diverged(String),
@@ -59,7 +59,7 @@ pub enum StoreError {
         /// The node's name.
         node: String,
         /// The data directory.
-        folder: PathBuf,
+        node_dir: PathBuf,
     },
     /// The file `met`, which records the last known incarnations of the node's peers, is damaged.
     Met(PathBuf),
@@ -72,11 +72,11 @@ pub enum StoreError {
     Elsewhere(SocketAddr),
     /// In the log service, this deployment name belongs to another protocol.
     NameTaken(String),
-    /// The node's arbiter was removed or changed, but this previous arbiter may have fenced the node's last
-    /// incarnation.
+    /// The node's fencing coordinator was removed or changed, but this previous fencing coordinator may have fenced the
+    /// node's last incarnation.
     Unsettled(String),
-    /// The node is configured to use this arbiter, which has left the deployment.
-    NoArbiter(String),
+    /// The node is configured to use this fencing coordinator, which has left the deployment.
+    NoFencingCoordinator(String),
     /// `anabranch rescale` is running, or was interrupted, in this `data_dir`.
     Rescaling(PathBuf),
     /// The role ran with another number of instances or partitions.
@@ -106,7 +106,7 @@ pub enum StoreError {
         /// The peer's name.
         by: String,
         /// The data directory.
-        folder: PathBuf,
+        node_dir: PathBuf,
     },
     /// The deployment's `data_dir` cannot be used.
     Data(PathBuf, #[source] io::Error),
@@ -118,7 +118,7 @@ impl fmt::Display for StoreError {
             StoreError::Open(error) => write!(f, "{error}"),
             StoreError::Log(error) => write!(f, "{error}"),
             StoreError::Rebuild(error) => write!(f, "{error}"),
-            StoreError::Gone { node, folder } => write!(
+            StoreError::Gone { node, node_dir } => write!(
                 f,
                 "the node's state is gone: {} is empty, but the node has run before, and starting with \
                  empty state may lose acknowledged writes\n  \
@@ -126,7 +126,7 @@ impl fmt::Display for StoreError {
                  `anabranch replace DEPLOYMENT {node}`\n  \
                  help: restore a copy only if it has the node's last write. Copy it next to the data \
                  directory, then rename it into place",
-                folder.display()
+                node_dir.display()
             ),
             StoreError::NotFounded { node, data_dir, removed } => {
                 write!(
@@ -154,13 +154,13 @@ impl fmt::Display for StoreError {
                  `agreed.{name}` from {} on each host",
                 list.display()
             ),
-            StoreError::Copied { node, folder } => write!(
+            StoreError::Copied { node, node_dir } => write!(
                 f,
                 "{} is a copy that was not made after a graceful stop, so it may lack acknowledged writes\n  \
                  help: run `anabranch replace DEPLOYMENT {node}`, if the node can recover from others\n  \
                  help: only if the node has not run since the copy was made, as when a directory is moved after a \
                  crash, confirm that by removing the file `{}` from it",
-                folder.display(),
+                node_dir.display(),
                 crate::storage::in_use::FILE
             ),
             StoreError::Diverged(node) => write!(
@@ -176,22 +176,22 @@ impl fmt::Display for StoreError {
                  each data directory",
                 super::ROUTING
             ),
-            StoreError::Original(folder) => write!(
+            StoreError::Original(node_dir) => write!(
                 f,
                 "{} has state that is not in the log service: the node ran without `storage`, and \
                  starting with `storage` would lose that state\n  \
                  help: remove `storage` from the deployment file; only a new deployment can start to use \
                  it",
-                folder.display()
+                node_dir.display()
             ),
-            StoreError::Copy(folder) => write!(
+            StoreError::Copy(node_dir) => write!(
                 f,
                 "{} is only a local copy, which may be out of date: the node ran with `storage`, and its \
                  state is in the log service\n  \
                  help: put `storage` back into the deployment file. Only if the node last ran here, and \
                  this machine has not crashed since, you can remove {} to continue from the copy",
-                folder.display(),
-                copy_mark(folder).display()
+                node_dir.display(),
+                copy_mark(node_dir).display()
             ),
             StoreError::Elsewhere(address) => write!(
                 f,
@@ -208,20 +208,20 @@ impl fmt::Display for StoreError {
                  help: restart the fenced node; give this deployment another `name`, and an empty \
                  `data_dir`"
             ),
-            StoreError::Unsettled(arbiter) => write!(
+            StoreError::Unsettled(fencing_coordinator) => write!(
                 f,
-                "the node last ran with `cut_off`, and exited before {arbiter}, the fencing coordinator, \
+                "the node last ran with `cut_off`, and exited before {fencing_coordinator}, the fencing coordinator, \
                  had confirmed its last changes: the other nodes may have continued without them\n  \
                  help: start all nodes once more with the `durability` and `cut_off` that this node last \
                  had, stop them together when all are ready, and then change the file. The fencing \
                  coordinator belongs to the first speculative role, so keep the order of roles too\n  \
-                 help: if {arbiter} has never run with `cut_off`, because only this node had that \
-                 setting, and there is no `storage`, remove the file `{ARBITER}` from this node's data \
+                 help: if {fencing_coordinator} has never run with `cut_off`, because only this node had that \
+                 setting, and there is no `storage`, remove the file `{FENCING_COORDINATOR}` from this node's data \
                  directory"
             ),
-            StoreError::NoArbiter(arbiter) => write!(
+            StoreError::NoFencingCoordinator(fencing_coordinator) => write!(
                 f,
-                "with `cut_off`, the node's responses would wait for {arbiter}, the fencing coordinator, \
+                "with `cut_off`, the node's responses would wait for {fencing_coordinator}, the fencing coordinator, \
                  which has left the deployment\n  \
                  help: start all nodes without `cut_off`, and add the coordinator again (`anabranch \
                  replace`, `anabranch member add`); then stop all nodes, and set `cut_off`"
@@ -243,7 +243,7 @@ impl fmt::Display for StoreError {
                  protocol, give each protocol a `data_dir` of its own",
                 list.display()
             ),
-            StoreError::Superseded { node, by, folder } => write_superseded(f, node, by, folder),
+            StoreError::Superseded { node, by, node_dir } => write_superseded(f, node, by, node_dir),
             StoreError::Rerouted { table, role, partitions } => write!(
                 f,
                 "`{table}` has rows here that belong to other partitions by the `routed by` of this \
@@ -259,23 +259,23 @@ impl fmt::Display for StoreError {
                  and then delete the file",
                 file.display()
             ),
-            StoreError::Foreign { node, folder } => write!(
+            StoreError::Foreign { node, node_dir } => write!(
                 f,
                 "{} is not the data directory that the node has used here: this directory was last used \
                  elsewhere, perhaps in a copy of this deployment or in another one with the same name\n  \
                  help: put the right data directory here, or run `anabranch replace DEPLOYMENT {node}`\n  \
                  help: only if this directory has served in this same deployment ever since (for example, \
                  the node moved away and back), remove the file `{ORIGIN}` from it",
-                folder.display()
+                node_dir.display()
             ),
-            StoreError::Data(folder, error) => {
-                write!(f, "the `data_dir` {} cannot be used: {error}", folder.display())
+            StoreError::Data(node_dir, error) => {
+                write!(f, "the `data_dir` {} cannot be used: {error}", node_dir.display())
             }
         }
     }
 }
 
-fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, folder: &Path) -> fmt::Result {
+fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, node_dir: &Path) -> fmt::Result {
     if by == anabranch_core::host::DEPLOYMENT {
         return write!(
             f,
@@ -285,7 +285,7 @@ fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, folder: &P
                  `{SUPERSEDED}` from this directory\n  \
                  help: if it has run elsewhere, fetch the data directory from there, or run `anabranch \
                  replace DEPLOYMENT {node}`",
-            folder.display()
+            node_dir.display()
         );
     }
     write!(
@@ -298,7 +298,7 @@ fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, folder: &P
                  help: otherwise put the latest, complete data directory here. Only if this already is \
                  that directory, remove the file `{SUPERSEDED}` from it; the other nodes then check it \
                  again",
-        folder.display()
+        node_dir.display()
     )
 }
 

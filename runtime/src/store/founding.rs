@@ -20,7 +20,7 @@ pub fn founders(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<NodeInd
     let is_founder = |&node: &NodeIndex| {
         deployment.durability != Durability::Off
             && !deployment.is_spare(node)
-            && layout.seat(node).is_some_and(|seat| may_lose(protocol, deployment, seat))
+            && layout.position(node).is_some_and(|position| may_lose(protocol, deployment, position))
     };
     (0..layout.nodes()).map(NodeIndex).filter(is_founder).collect()
 }
@@ -59,7 +59,7 @@ pub(super) fn check_sizes(protocol: &dyn Protocol, deployment: &Deployment) -> R
 /// For a supervisor of all nodes: founds the roles of which no node has run. If that fails, the nodes say why.
 pub fn found_new_roles(protocol: &dyn Protocol, deployment: &Deployment) {
     let (layout, mut nodes) = (deployment.layout(), founders(protocol, deployment));
-    let role = |node: &NodeIndex| layout.seat(*node).map(|seat| seat.role);
+    let role = |node: &NodeIndex| layout.position(*node).map(|position| position.role);
     let old = BTreeSet::from_iter(nodes.iter().filter(|node| has_run(deployment, **node)).map(role));
     nodes.retain(|node| !old.contains(&role(node)));
     if !nodes.is_empty() && removed_role(protocol, deployment).is_none() {
@@ -80,8 +80,8 @@ pub(super) fn removed_role(protocol: &dyn Protocol, deployment: &Deployment) -> 
 
 /// Fails unless a node without state may start.
 ///
-/// A deployment on loopback founds itself once all its founders wait in one `data_dir`, since no node can then have data.
-/// That takes the default `data_dir`, because another may be a volume that is not mounted.
+/// A deployment on loopback founds itself once all its founders wait in one `data_dir`, since no node can then have
+/// data. That takes the default `data_dir`, because another may be a volume that is not mounted.
 pub(super) fn check_founded(
     protocol: &dyn Protocol,
     deployment: &Deployment,

@@ -21,31 +21,35 @@ pub fn preflight(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<(Optio
         return vec![(None, StoreError::RoleRemoved(role))];
     }
     let layout = deployment.layout();
-    let seats = deployment.present_nodes().into_iter().filter_map(|node| layout.seat(node));
-    seats
-        .filter_map(|seat| {
-            Some((Some(deployment.seat_name(seat)), recover(protocol, deployment, seat).err()?))
+    let positions = deployment.present_nodes().into_iter().filter_map(|node| layout.position(node));
+    positions
+        .filter_map(|position| {
+            Some((Some(deployment.node_name(position)), recover(protocol, deployment, position).err()?))
         })
         .collect()
 }
 
-fn recover(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> Result<(), StoreError> {
-    let mut disk = Unlocked(deployment.node_dir(seat));
+fn recover(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    position: NodePosition,
+) -> Result<(), StoreError> {
+    let mut disk = Unlocked(deployment.node_dir(position));
     if !disk.0.exists() || is_new(&mut disk)? {
         return Ok(());
     }
-    let recovered = match disk.recover(&identity(protocol, deployment, seat)) {
+    let recovered = match disk.recover(&identity(protocol, deployment, position)) {
         // No version could start on it, and it must not prevent the upgrade of the other nodes.
         Err(OpenError::Corrupt { .. }) => return Ok(()),
         recovered => recovered?,
     };
-    let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), seat) };
+    let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), position) };
     let mut node = protocol.node(setup);
     match recovered.is_uncertain() {
-        true => recovered.rebuild_past(protocol, seat.role, &mut *node).map(drop),
-        false => recovered.rebuild(protocol, seat.role, &mut *node).map(drop),
+        true => recovered.rebuild_past(protocol, position.role, &mut *node).map(drop),
+        false => recovered.rebuild(protocol, position.role, &mut *node).map(drop),
     }
     .map_err(StoreError::Rebuild)?;
-    let partitions = deployment.roles[usize::from(seat.role)].partitions;
-    check_routing(protocol, seat, partitions, &*node, &Samples::read(&mut (Box::new(disk) as _))?)
+    let partitions = deployment.roles[usize::from(position.role)].partitions;
+    check_routing(protocol, position, partitions, &*node, &Samples::read(&mut (Box::new(disk) as _))?)
 }

@@ -67,17 +67,19 @@ impl Samples {
 /// Fails if this program routes the stored data of a recovered node elsewhere.
 pub(super) fn check_routing(
     protocol: &dyn Protocol,
-    seat: NodePosition,
+    position: NodePosition,
     partitions: u32,
     node: &dyn Node,
     samples: &Samples,
 ) -> Result<(), StoreError> {
     let is_divided = partitions > 1 && !protocol.is_sharded();
-    match is_divided.then(|| crate::rescale::misplaced(protocol, seat, partitions, node)).flatten() {
-        Some(table) => {
-            Err(StoreError::Rerouted { table, role: protocol.roles()[usize::from(seat.role)], partitions })
-        }
-        None => samples.check(protocol, seat.role, seat.partition, partitions),
+    match is_divided.then(|| crate::rescale::misplaced(protocol, position, partitions, node)).flatten() {
+        Some(table) => Err(StoreError::Rerouted {
+            table,
+            role: protocol.roles()[usize::from(position.role)],
+            partitions,
+        }),
+        None => samples.check(protocol, position.role, position.partition, partitions),
     }
 }
 
@@ -216,13 +218,18 @@ pub(crate) struct Sampler {
 
 impl Sampler {
     /// A sampler that continues from those of `earlier` that belong to this node.
-    pub fn new(protocol: &dyn Protocol, seat: NodePosition, partitions: u32, earlier: &[Samples]) -> Sampler {
+    pub fn new(
+        protocol: &dyn Protocol,
+        position: NodePosition,
+        partitions: u32,
+        earlier: &[Samples],
+    ) -> Sampler {
         let sources = if partitions > 1 || protocol.is_sharded() {
-            Source::all(protocol, seat.role)
+            Source::all(protocol, position.role)
         } else {
             Vec::new()
         };
-        let (logged, partition) = (protocol.logged(), seat.partition);
+        let (logged, partition) = (protocol.logged(), position.partition);
         let mut sampler =
             Sampler { sources, logged, partition, partitions, renew_at: RENEW_EVERY, ..Sampler::default() };
         for (signature, rows) in earlier.iter().flat_map(|samples| &samples.0) {
@@ -295,8 +302,8 @@ impl Sampler {
     #[cold]
     pub fn examine_entries(&mut self, entries: &[u8]) {
         let mut input = Reader::new(entries);
-        let is_wanted = |sampler: &Sampler| sampler.sources.iter().any(|source| source.tries > 0);
-        while let Some((tag, operation)) = read_log(&mut input).ok().filter(|_| is_wanted(self)) {
+        let needs_samples = |sampler: &Sampler| sampler.sources.iter().any(|source| source.tries > 0);
+        while let Some((tag, operation)) = read_log(&mut input).ok().filter(|_| needs_samples(self)) {
             let Some(relation) = self.logged.iter().find(|relation| u64::from(relation.tag) == tag) else {
                 return;
             };

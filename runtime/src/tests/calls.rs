@@ -185,13 +185,13 @@ impl Behaviour for Undecided {
 }
 
 /// The outcome of one call, and how often the request was executed.
-fn undecided(times: u64, answers: bool, patience_ms: u64) -> (Result<Value, CallError<Value>>, u64) {
+fn undecided(times: u64, answers: bool, timeout_ms: u64) -> (Result<Value, CallError<Value>>, u64) {
     let taken = Arc::new(AtomicU64::new(0));
     let protocol = Mock::new(Undecided { times, answers, taken: taken.clone() }, &["server"]).shared();
     let cluster = cluster(&protocol, &[1]);
     let outcome = runtime().block_on(async {
         let client = Client::connect(protocol.as_ref(), cluster.deployment()).await.expect("connect");
-        client.with_timeout(Duration::from_millis(patience_ms)).call("ask", &[text("x")]).await
+        client.with_timeout(Duration::from_millis(timeout_ms)).call("ask", &[text("x")]).await
     });
     (outcome, taken.load(Ordering::SeqCst))
 }

@@ -17,9 +17,9 @@ use std::time::Duration;
 
 #[test]
 fn acknowledged_writes_survive_crashes() {
-    let folder = TempDir::new("answered");
+    let dir = TempDir::new("answered");
     let protocol = Mock::new(Keeper::default(), &["server"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(folder.path());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(dir.path());
     // Make snapshots and WAL truncation happen during the test.
     deployment.limits.snapshot_bytes = 20_000;
     let heard = Arc::new(Mutex::new(BTreeSet::new()));
@@ -36,7 +36,7 @@ fn acknowledged_writes_survive_crashes() {
     let mut client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default())
         .expect("connect");
     let (mut done, mut next, mut answered) = (Vec::new(), 0u64, BTreeSet::new());
-    for life in 1..=5u64 {
+    for incarnation in 1..=5u64 {
         let target = answered.len() + 1_500;
         while answered.len() < target {
             while client.open() < 64 {
@@ -46,7 +46,7 @@ fn acknowledged_writes_survive_crashes() {
             client.poll(Duration::from_secs(5), &mut done).expect("poll");
             for completion in done.drain(..) {
                 if let Ok(reply) = completion.outcome {
-                    assert_eq!(reply[..], life.to_le_bytes(), "incarnations are counted");
+                    assert_eq!(reply[..], incarnation.to_le_bytes(), "incarnations are counted");
                     answered.insert(completion.token);
                 }
             }
@@ -68,8 +68,8 @@ fn acknowledged_writes_survive_crashes() {
         let lost: Vec<&u64> = answered.difference(&kept).collect();
         assert!(lost.is_empty(), "answered and lost: {lost:?}");
         let heard = heard.lock().expect("lock");
-        let untold: Vec<&u64> = answered.difference(&heard).collect();
-        assert!(untold.is_empty(), "answered, and the application was not told: {untold:?}");
+        let unannounced: Vec<&u64> = answered.difference(&heard).collect();
+        assert!(unannounced.is_empty(), "answered, and the application was not told: {unannounced:?}");
         let early: Vec<&u64> = heard.difference(&kept).collect();
         assert!(early.is_empty(), "told, and then lost: {early:?}");
     }
@@ -95,18 +95,18 @@ fn number(row: Value) -> u64 {
 
 /// All machines restart after a power failure, and one has not mounted the volume with its `data_dir`.
 #[test]
-fn an_empty_folder_is_noticed_though_all_were_restarted() {
-    let folder = TempDir::new("unmounted");
+fn an_empty_data_directory_is_noticed_though_all_were_restarted() {
+    let dir = TempDir::new("unmounted");
     let protocol = Mock::new(Keeper::default(), &["server"]).shared();
-    let deployment = Deployment::local(protocol.as_ref(), &[2]).durable_in(folder.path());
+    let deployment = Deployment::local(protocol.as_ref(), &[2]).durable_in(dir.path());
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
-    while !folder.join("server.0/met").exists() {
+    while !dir.join("server.0/met").exists() {
         std::thread::sleep(Duration::from_millis(10));
     }
     let nodes = [NodeIndex(0), NodeIndex(1)];
     nodes.into_iter().for_each(|node| _ = cluster.crash(node));
-    std::fs::remove_dir_all(folder.join("server.1")).expect("removed");
-    std::fs::remove_file(folder.join("nodes")).expect("removed");
+    std::fs::remove_dir_all(dir.join("server.1")).expect("removed");
+    std::fs::remove_file(dir.join("nodes")).expect("removed");
     nodes.into_iter().for_each(|node| cluster.restart(node).expect("nothing on its machine tells"));
     let began = std::time::Instant::now();
     while !cluster.ended(NodeIndex(1)) {
@@ -116,16 +116,16 @@ fn an_empty_folder_is_noticed_though_all_were_restarted() {
     assert!(matches!(cluster.crash(NodeIndex(1)), Some(Exit::Superseded { .. })));
     // A node also refuses to start if its file `met` is damaged.
     cluster.crash(NodeIndex(0));
-    std::fs::write(folder.join("server.0/met"), "").expect("written");
+    std::fs::write(dir.join("server.0/met"), "").expect("written");
     let error = cluster.restart(NodeIndex(0)).expect_err("it is refused");
     assert!(error.to_string().contains("met is damaged"), "{error}");
 }
 
 #[test]
-fn another_deployments_folder_is_refused() {
-    let folder = TempDir::new("foreign");
+fn another_deployments_data_directory_is_refused() {
+    let dir = TempDir::new("foreign");
     let protocol = Mock::new(Keeper::default(), &["server"]).shared();
-    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(folder.path());
+    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(dir.path());
     LocalCluster::start(protocol.clone(), deployment.clone()).expect("start").stop();
     match LocalCluster::start(protocol, Deployment { name: "other".into(), ..deployment }) {
         Err(StartError::Store { node, .. }) => assert_eq!(node, "server.0"),

@@ -48,9 +48,9 @@ fn a_whole_file() {
     assert_eq!(deployment.params["faults"], Value::Int(3));
     assert!(!deployment.params.contains_key("label"));
     assert_eq!(deployment.addresses(), None, "the coordinator's is not known");
-    let seat = deployment.find_seat("participant.1").expect("a seat");
-    assert_eq!((seat.role, seat.instance), (1, 1));
-    assert_eq!(deployment.find_seat("participant.2"), None);
+    let position = deployment.find_node("participant.1").expect("a seat");
+    assert_eq!((position.role, position.instance), (1, 1));
+    assert_eq!(deployment.find_node("participant.2"), None);
 }
 
 #[test]

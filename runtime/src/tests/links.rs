@@ -92,11 +92,11 @@ fn messages_arrive_once_over_breaking_connections() {
     let detour = flaky_proxy(addresses[0], breaks.clone(), calm.clone());
     let mut nodes = Vec::new();
     for (i, listener) in listeners.into_iter().enumerate() {
-        let seat = deployment.layout().seat(NodeIndex(i as u32)).expect("seat");
+        let position = deployment.layout().position(NodeIndex(i as u32)).expect("seat");
         // Node 1 dials node 0, through the proxy.
         let addresses = if i == 1 { vec![detour, addresses[1]] } else { addresses.clone() };
-        let driver =
-            start::driver(&protocol, &deployment, seat, listener, addresses, 1, true, None).expect("driver");
+        let driver = start::driver(&protocol, &deployment, position, listener, addresses, 1, true, None)
+            .expect("driver");
         let remote = driver.remote();
         nodes.push((remote, std::thread::spawn(move || driver.run())));
     }

@@ -27,9 +27,9 @@ fn change(
     deployment: &Deployment,
     node: NodeIndex,
     change: Change,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Vec<NodeIndex>, ChangeError> {
-    Survey::take(protocol, deployment).change(node, change, patience)
+    Survey::take(protocol, deployment).change(node, change, timeout)
 }
 
 fn until(what: &str, mut is: impl FnMut() -> bool) {
@@ -83,16 +83,16 @@ fn a_node_joins_and_leaves_a_running_deployment() {
 #[test]
 fn data_dir_persists_moves() {
     let (_, mut deployment) = spare();
-    let folder = TempDir::new("members");
-    std::fs::create_dir_all(&folder).expect("folder");
+    let dir = TempDir::new("members");
+    std::fs::create_dir_all(&dir).expect("folder");
     let free = TcpListener::bind("127.0.0.1:0").expect("bind").local_addr().expect("address");
     let mut known = deployment.directory().expect("only the file");
     assert!(known.is_absent(3) && known.changes().is_empty());
     known.set(2, Some(free), 1, 0);
 
-    deployment = deployment.durable_in(&folder);
-    let seat = deployment.find_seat("back.0").expect("a seat");
-    deployment.directory_file(seat).expect("it is durable").keep(&known).expect("kept");
+    deployment = deployment.durable_in(&dir);
+    let position = deployment.find_node("back.0").expect("a seat");
+    deployment.directory_file(position).expect("it is durable").keep(&known).expect("kept");
     let found = deployment.directory().expect("readable");
     assert_eq!(found, known);
     let mut addresses = vec![SocketAddr::from(([127, 0, 0, 1], 1)); 4];
@@ -105,11 +105,11 @@ fn data_dir_persists_moves() {
     assert_eq!(larger.directory().expect("readable").address(3), Some(free));
 
     // Another node's damaged file neither stops nor misleads a reader.
-    let whole = std::fs::read_to_string(folder.join("back.0.directory")).expect("kept");
+    let whole = std::fs::read_to_string(dir.join("back.0.directory")).expect("kept");
     let flipped = whole.replace("back.1", "back.0");
     assert_ne!(flipped, whole);
     for damaged in [&b"back.1 elsewhere\n"[..], b"\xff", flipped.as_bytes()] {
-        std::fs::write(folder.join("back.1.directory"), damaged).expect("written");
+        std::fs::write(dir.join("back.1.directory"), damaged).expect("written");
         assert_eq!(deployment.directory().expect("the others are whole"), known);
     }
 }
@@ -126,10 +126,10 @@ fn no_node_moves_within_reach_of_others_unencrypted() {
 
 /// Otherwise no response would be released, and no node could drop `cut_off` afterwards.
 #[test]
-fn no_node_begins_to_follow_an_arbiter_that_has_left() {
-    let folder = anabranch_test_support::TempDir::new("no-arbiter");
+fn no_node_begins_to_follow_an_fencing_coordinator_that_has_left() {
+    let dir = anabranch_test_support::TempDir::new("no-arbiter");
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let deployment = Deployment::local(protocol.as_ref(), &[2, 1]).durable_in(folder.path());
+    let deployment = Deployment::local(protocol.as_ref(), &[2, 1]).durable_in(dir.path());
     let cluster = LocalCluster::start(protocol.clone(), deployment.clone()).expect("cluster");
     change(protocol.as_ref(), cluster.deployment(), NodeIndex(0), Change::Remove, TIMEOUT).expect("leaves");
     until("a file says so", || deployment.directory().is_ok_and(|known| known.is_absent(0)));
@@ -137,19 +137,20 @@ fn no_node_begins_to_follow_an_arbiter_that_has_left() {
     let mut cutting = deployment.clone();
     cutting.durability = crate::deploy::Durability::Speculative;
     cutting.syncs.cut_off = Some(Duration::from_secs(600));
-    let seat = deployment.find_seat("front.1").expect("a node");
-    let open = |deployment| crate::store::Store::open(protocol.as_ref(), deployment, seat, || {}).map(drop);
+    let position = deployment.find_node("front.1").expect("a node");
+    let open =
+        |deployment| crate::store::Store::open(protocol.as_ref(), deployment, position, || {}).map(drop);
     let error = open(&cutting).expect_err("refused");
     assert!(error.to_string().contains("front.0, the fencing coordinator, which has left"), "{error}");
     open(&deployment).expect("the way back is open");
 }
 
-/// Without the arbiter, the leaving node's last changes cannot commit.
+/// Without the fencing coordinator, the leaving node's last changes cannot commit.
 #[test]
 fn a_pending_removal_is_not_reported_as_done() {
-    let folder = anabranch_test_support::TempDir::new("pending");
+    let dir = anabranch_test_support::TempDir::new("pending");
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[3, 1]).durable_in(folder.path());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[3, 1]).durable_in(dir.path());
     deployment.durability = crate::deploy::Durability::Speculative;
     deployment.syncs.cut_off = Some(Duration::from_secs(600));
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");

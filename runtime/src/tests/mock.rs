@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub const ASK: u16 = 7;
 
 /// The only durable event's tag.
-pub const TOLD: u16 = 9;
+pub const EVENT: u16 = 9;
 
 /// The tag of the message that a client has gone. A behaviour with `WATCHES` must send no body whose length reads as
 /// this tag.
@@ -68,9 +68,9 @@ impl Cx<'_> {
     pub fn reply(&mut self, req: Req, bytes: &[u8]) {
         self.answer(req, Answer::Reply(anabranch_core::data::Bytes::copy_from_slice(bytes)));
     }
-    pub fn tell(&mut self, n: u64) {
+    pub fn emit_event(&mut self, n: u64) {
         let events = &mut self.out.events;
-        put_varint(TOLD.into(), &mut events.bytes);
+        put_varint(EVENT.into(), &mut events.bytes);
         put_varint(n, &mut events.bytes);
         events.ends.push(events.bytes.len() as u32);
     }
@@ -168,7 +168,7 @@ impl<B: Behaviour> Protocol for Mock<B> {
         (0..self.roles.len() as u16).map(table).collect()
     }
     fn events(&self) -> Vec<MessageInfo> {
-        vec![MessageInfo { name: "told", tag: TOLD, role: 0, columns: vec![("n", U64)] }]
+        vec![MessageInfo { name: "told", tag: EVENT, role: 0, columns: vec![("n", U64)] }]
     }
     fn check(&self, layout: &Layout, _: &BTreeMap<String, Value>) -> Vec<String> {
         match layout.roles.iter().any(|r| r.instances > 100) {
@@ -225,7 +225,7 @@ impl<B: Behaviour> Node for MockNode<B> {
         Ok(())
     }
     fn tick(&mut self, _: &TickArgs, out: &mut Outbox) -> Result<(), Broken> {
-        let Setup { seat: me, incarnation, layout, .. } = &self.setup;
+        let Setup { position: me, incarnation, layout, .. } = &self.setup;
         let mut cx = Cx { me: *me, incarnation: *incarnation, layout, out, broken: None };
         let alone = self.inbox.len() == 1;
         for input in std::mem::take(&mut self.inbox) {
@@ -348,7 +348,7 @@ impl Behaviour for Keeper {
         let n = u64::from_le_bytes(args[..8].try_into().expect("eight bytes"));
         self.0.insert(n);
         cx.log(args);
-        cx.tell(n);
+        cx.emit_event(n);
         cx.reply(req, &cx.incarnation.to_le_bytes());
     }
     fn rows(&self) -> Vec<Value> {

@@ -29,7 +29,7 @@ impl Behaviour for Kept {
         let n = u64::from_le_bytes(args.try_into().expect("eight bytes"));
         self.0.insert(n);
         cx.log(args);
-        cx.tell(n);
+        cx.emit_event(n);
         cx.send(cx.node(1, 0), args);
         cx.reply(req, &[]);
     }
@@ -63,17 +63,17 @@ fn number(row: &Value) -> u64 {
 #[test]
 fn released_outputs_survive_power_failures() {
     let protocol = Mock::new(Kept::default(), &["keeper", "mirror"]).shared();
-    let folder = TempDir::new("power");
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
+    let dir = TempDir::new("power");
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(dir.path());
     deployment.limits.snapshot_bytes = 6_000;
     let disk = simulated::mount(&deployment.node_dir(NodePosition { role: 0, instance: 0, partition: 0 }));
     simulated::mount(&deployment.node_dir(NodePosition { role: 1, instance: 0, partition: 0 }));
-    let told = Arc::new(Mutex::new(BTreeSet::new()));
-    let hearer = told.clone();
+    let delivered = Arc::new(Mutex::new(BTreeSet::new()));
+    let hearer = delivered.clone();
     let observer = move |_| {
-        let told = hearer.clone();
+        let delivered = hearer.clone();
         let observer = move |row: &DurableEvent<'_>| {
-            told.lock().expect("lock").insert(number(&row.decode().expect("a row")));
+            delivered.lock().expect("lock").insert(number(&row.decode().expect("a row")));
         };
         Some(Box::new(observer) as Box<dyn Observer>)
     };
@@ -85,8 +85,8 @@ fn released_outputs_survive_power_failures() {
         control.and_then(|mut c| c.rows("state")).expect("rows").iter().map(number).collect()
     };
     let (mut done, mut next, mut answered, mut torn) = (Vec::new(), 0u64, BTreeSet::new(), 0);
-    for life in 0..12u64 {
-        let target = answered.len() + 100 + 37 * (life as usize % 5);
+    for incarnation in 0..12u64 {
+        let target = answered.len() + 100 + 37 * (incarnation as usize % 5);
         let mut failing = false;
         while !cluster.ended(KEEPER) {
             while client.open() < 40 {
@@ -97,7 +97,7 @@ fn released_outputs_survive_power_failures() {
             answered.extend(done.drain(..).filter(|c| c.outcome.is_ok()).map(|c| c.token));
             if answered.len() >= target && !failing {
                 // The disk fails a few operations later, with requests in flight.
-                disk.crash_after(life % 4);
+                disk.crash_after(incarnation % 4);
                 failing = true;
             }
         }
@@ -106,13 +106,13 @@ fn released_outputs_survive_power_failures() {
             client.poll(Duration::from_secs(5), &mut done).expect("poll");
             answered.extend(done.drain(..).filter(|c| c.outcome.is_ok()).map(|c| c.token));
         }
-        torn += usize::from(disk.restart(Crash::Power(life)));
+        torn += usize::from(disk.restart(Crash::Power(incarnation)));
         cluster.restart(KEEPER).expect("restart");
         let kept = rows(&cluster, KEEPER);
         let lost = |seen: &BTreeSet<u64>| seen.difference(&kept).count();
-        assert_eq!(lost(&answered), 0, "answered and lost in life {life}");
-        assert_eq!(lost(&told.lock().expect("lock")), 0, "told and lost in life {life}");
-        assert_eq!(lost(&rows(&cluster, MIRROR)), 0, "sent and lost in life {life}");
+        assert_eq!(lost(&answered), 0, "answered and lost in life {incarnation}");
+        assert_eq!(lost(&delivered.lock().expect("lock")), 0, "told and lost in life {incarnation}");
+        assert_eq!(lost(&rows(&cluster, MIRROR)), 0, "sent and lost in life {incarnation}");
     }
     assert!(answered.len() > 1000 && torn > 2, "{} answers, {torn} disks lost something", answered.len());
 }

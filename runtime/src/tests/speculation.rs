@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 fn survivors_roll_back_and_keep_acknowledged_writes() {
     const FRONT: NodeIndex = NodeIndex(0);
     const BACK: NodeIndex = NodeIndex(1);
-    let folder = TempDir::new("speculation");
+    let dir = TempDir::new("speculation");
     let protocol = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(dir.path());
     deployment.durability = Durability::Speculative;
     deployment.limits.snapshot_bytes = 20_000;
     let disk = simulated::mount(&deployment.node_dir(NodePosition { role: 0, instance: 0, partition: 0 }));
@@ -35,7 +35,7 @@ fn survivors_roll_back_and_keep_acknowledged_writes() {
         control(cluster, node).rows("state").expect("rows").into_iter().collect()
     };
     let (mut done, mut next, mut answered) = (Vec::new(), 0u64, BTreeSet::new());
-    for life in 0..10 {
+    for incarnation in 0..10 {
         let target = answered.len() + 300;
         let mut failing = false;
         while !cluster.ended(FRONT) {
@@ -44,21 +44,21 @@ fn survivors_roll_back_and_keep_acknowledged_writes() {
                 next += 1;
             }
             client.poll(Duration::from_millis(2), &mut done).expect("poll");
-            let told = done.drain(..).filter(|completion| completion.outcome.is_ok());
-            answered.extend(told.map(|completion| completion.token));
+            let succeeded = done.drain(..).filter(|completion| completion.outcome.is_ok());
+            answered.extend(succeeded.map(|completion| completion.token));
             if answered.len() >= target && !failing {
-                disk.crash_after(life % 4);
+                disk.crash_after(incarnation % 4);
                 failing = true;
             }
         }
         cluster.crash(FRONT);
-        disk.restart(Crash::Power(life));
+        disk.restart(Crash::Power(incarnation));
         cluster.restart(FRONT).expect("restart");
         while client.open() > 0 {
             client.poll(Duration::from_secs(5), &mut done).expect("poll");
         }
-        let told = done.drain(..).filter(|completion| completion.outcome.is_ok());
-        answered.extend(told.map(|completion| completion.token));
+        let succeeded = done.drain(..).filter(|completion| completion.outcome.is_ok());
+        answered.extend(succeeded.map(|completion| completion.token));
 
         // `back` rolls back the writes that `front` has lost, as soon as it learns of the loss.
         let since = Instant::now();
@@ -79,9 +79,9 @@ fn survivors_roll_back_and_keep_acknowledged_writes() {
 /// A client sends several requests in sequence, and waits once.
 #[test]
 fn a_barrier_covers_all_that_was_answered() {
-    let folder = TempDir::new("barrier");
+    let dir = TempDir::new("barrier");
     let protocol = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(dir.path());
     deployment.durability = Durability::Speculative;
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
@@ -130,14 +130,14 @@ fn roles_speculate_unless_a_majority_is_asked() {
     assert!(problem.to_string().contains(":5:8: `back` has a durability of its own"), "{problem}");
 }
 
-/// The arbiter's decision must not discard writes that were acknowledged while it was not in use.
+/// The fencing coordinator's decision must not discard writes that were acknowledged while it was not in use.
 #[test]
-fn an_arbiter_is_left_only_when_nothing_is_to_be_decided() {
+fn a_fencing_coordinator_is_left_only_when_nothing_is_to_be_decided() {
     const BACK: NodeIndex = NodeIndex(1);
     let protocol = Mock::new(Relay::default(), &["front", "back"]).shared();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
-    let folder = TempDir::new("arbiter");
-    let plain = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
+    let dir = TempDir::new("arbiter");
+    let plain = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(dir.path());
     let mut cutting = Deployment { durability: Durability::Speculative, ..plain.clone() };
     cutting.syncs.cut_off = Some(Duration::from_millis(500));
     let start = |deployment: &Deployment| LocalCluster::start(protocol.clone(), deployment.clone());

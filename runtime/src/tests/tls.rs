@@ -41,23 +41,22 @@ impl Authority {
     }
 
     /// Writes `file`, with a certificate that names `holder` and expires at the end of the year `until`.
-    fn certify(&self, folder: &Path, file: &str, holder: &str, until: i32) {
+    fn certify(&self, dir: &Path, file: &str, holder: &str, until: i32) {
         let mut params = CertificateParams::new([certificate_name(holder)]).expect("a name");
         params.not_after = date_time_ymd(until, 12, 31);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate").pem();
-        std::fs::write(folder.join(format!("{file}.pem")), certificate + &key.serialize_pem())
-            .expect("write");
+        std::fs::write(dir.join(format!("{file}.pem")), certificate + &key.serialize_pem()).expect("write");
     }
 
-    /// Enables TLS for a deployment, with certificates in `folder`.
-    fn encrypt(&self, mut deployment: Deployment, folder: &Path) -> Deployment {
-        std::fs::create_dir_all(folder).expect("a folder");
-        std::fs::write(folder.join("authority.pem"), &self.pem).expect("write");
+    /// Enables TLS for a deployment, with certificates in `dir`.
+    fn encrypt(&self, mut deployment: Deployment, dir: &Path) -> Deployment {
+        std::fs::create_dir_all(dir).expect("a folder");
+        std::fs::write(dir.join("authority.pem"), &self.pem).expect("write");
         for holder in deployment.certificate_holders() {
-            self.certify(folder, &holder, &holder, 4000);
+            self.certify(dir, &holder, &holder, 4000);
         }
-        deployment.tls = Some(folder.to_path_buf());
+        deployment.tls = Some(dir.to_path_buf());
         deployment
     }
 }
@@ -87,13 +86,13 @@ fn ask(protocol: &dyn Protocol, deployment: &Deployment, requests: u64, size: us
 
 #[test]
 fn nodes_and_clients_talk_encrypted() {
-    let (folder, protocol) = (TempDir::new("encrypted"), relay());
+    let (dir, protocol) = (TempDir::new("encrypted"), relay());
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1]);
     let (ours, next) = (Authority::new("ours"), Authority::new("next"));
-    let deployment = ours.encrypt(deployment, folder.path());
+    let deployment = ours.encrypt(deployment, dir.path());
     // Trust two authorities at once, as during a rotation.
-    std::fs::write(folder.join("authority.pem"), format!("{}{}", ours.pem, next.pem)).expect("write");
-    next.certify(folder.path(), "client", "client", 4000);
+    std::fs::write(dir.join("authority.pem"), format!("{}{}", ours.pem, next.pem)).expect("write");
+    next.certify(dir.path(), "client", "client", 4000);
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     ask(protocol.as_ref(), cluster.deployment(), 2_000, 50);
     // More than sockets and buffers hold.
@@ -113,18 +112,18 @@ fn nodes_and_clients_talk_encrypted() {
 
 /// Sends a `Hello` that claims `who` to the first node, with the certificate in `file` or without TLS. Returns the
 /// outcome.
-fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, who: Dialler) -> String {
+fn handshake(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, who: Dialler) -> String {
     let socket = TcpStream::connect(deployment.addresses().expect("addresses")[0]).expect("connect");
     socket.set_read_timeout(Some(Duration::from_secs(10))).expect("timeout");
-    let folder = deployment.tls.as_ref().expect("encrypted");
+    let dir = deployment.tls.as_ref().expect("encrypted");
     let mut stream: Box<dyn crate::transport::channel::ReadWrite> = match file {
         None => Box::new(socket),
         Some(file) => {
-            let text = std::fs::read(folder.join(format!("{file}.pem"))).expect("read");
+            let text = std::fs::read(dir.join(format!("{file}.pem"))).expect("read");
             let own = CertificateDer::pem_slice_iter(&text).collect::<Result<_, _>>().expect("a certificate");
             let key = PrivateKeyDer::from_pem_slice(&text).expect("a key");
             let mut authority = RootCertStore::empty();
-            let path = folder.join("authority.pem");
+            let path = dir.join("authority.pem");
             authority.add(CertificateDer::from_pem_file(path).expect("a certificate")).expect("an authority");
             let config = ClientConfig::builder_with_provider(provider())
                 .with_safe_default_protocol_versions()
@@ -145,7 +144,7 @@ fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, w
         layout: hello::layout_hash(&deployment.layout()),
         durability: 0,
         at: 0,
-        seat: Default::default(),
+        slot: Default::default(),
         extent: Default::default(),
         from: who,
         to: 0,
@@ -178,10 +177,10 @@ fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, w
 
 #[test]
 fn a_certificate_gives_the_rights_of_its_holder() {
-    let (folder, protocol, ours) = (TempDir::new("rights"), relay(), Authority::new("ours"));
-    let deployment = ours.encrypt(Deployment::local(protocol.as_ref(), &[1, 2]), folder.path());
-    ours.certify(folder.path(), "old", "client", 2001);
-    Authority::new("theirs").certify(folder.path(), "strange", "client", 4000);
+    let (dir, protocol, ours) = (TempDir::new("rights"), relay(), Authority::new("ours"));
+    let deployment = ours.encrypt(Deployment::local(protocol.as_ref(), &[1, 2]), dir.path());
+    ours.certify(dir.path(), "old", "client", 2001);
+    Authority::new("theirs").certify(dir.path(), "strange", "client", 4000);
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let deployment = cluster.deployment();
     let cases = [
@@ -196,9 +195,9 @@ fn a_certificate_gives_the_rights_of_its_holder() {
         (Some("strange"), Dialler::Client(7), "UnknownCA", "of another authority"),
         (None, Dialler::Client(7), "the other side encrypts", "the other side does not encrypt"),
     ];
-    for (file, who, told, noted) in cases {
-        let answer = greet(protocol.as_ref(), deployment, file, who);
-        assert!(answer.contains(told), "{file:?} as {who:?}: {answer}");
+    for (file, who, error_text, noted) in cases {
+        let answer = handshake(protocol.as_ref(), deployment, file, who);
+        assert!(answer.contains(error_text), "{file:?} as {who:?}: {answer}");
         let mut control = Control::connect(protocol.as_ref(), deployment, NodeIndex(0)).expect("control");
         let counters = control.stats().expect("stats").counters;
         let reasons = [counters.malformed_reason, counters.refused_reason];
@@ -209,49 +208,55 @@ fn a_certificate_gives_the_rights_of_its_holder() {
 }
 
 /// The error that a tool gets when it connects to the first node.
-fn told(protocol: &dyn Protocol, deployment: &Deployment) -> String {
+fn error_text(protocol: &dyn Protocol, deployment: &Deployment) -> String {
     Control::connect(protocol, deployment, NodeIndex(0)).err().expect("it cannot work").to_string()
 }
 
 #[test]
 fn wrong_certificate_files_are_explained() {
-    let (folder, protocol, ours) = (TempDir::new("files"), relay(), Authority::new("ours"));
+    let (dir, protocol, ours) = (TempDir::new("files"), relay(), Authority::new("ours"));
     let plain = Deployment::local(protocol.as_ref(), &[1, 1]);
-    let encrypted = ours.encrypt(plain.clone(), &folder.join("ours"));
+    let encrypted = ours.encrypt(plain.clone(), &dir.join("ours"));
     let plain = LocalCluster::start(protocol.clone(), plain).expect("start");
     let encrypted = LocalCluster::start(protocol.clone(), encrypted).expect("start");
-    let told = |deployment: &Deployment| told(protocol.as_ref(), deployment);
-    let check = |said: String, expect: &str| assert!(said.contains(expect), "{said}");
+    let error_text = |deployment: &Deployment| error_text(protocol.as_ref(), deployment);
+    let check = |text: String, expect: &str| assert!(text.contains(expect), "{text}");
 
     let mut deployment = encrypted.deployment().clone();
     deployment.tls = None;
-    check(told(&deployment), "the other side encrypts, this one does not");
+    check(error_text(&deployment), "the other side encrypts, this one does not");
     deployment = plain.deployment().clone();
     deployment.tls = encrypted.deployment().tls.clone();
-    check(told(&deployment), "closed the connection before it was encrypted");
+    check(error_text(&deployment), "closed the connection before it was encrypted");
 
     deployment = encrypted.deployment().clone();
     let mut swapped: Vec<SocketAddr> = deployment.addresses().expect("addresses");
     swapped.reverse();
     deployment.set_addresses(&swapped);
-    check(told(&deployment), "is that of back.0.anabranch, not of front.0.anabranch: check the addresses");
+    check(
+        error_text(&deployment),
+        "is that of back.0.anabranch, not of front.0.anabranch: check the addresses",
+    );
 
-    deployment = Authority::new("theirs").encrypt(encrypted.deployment().clone(), &folder.join("theirs"));
-    check(told(&deployment), "the certificate is of another authority");
+    deployment = Authority::new("theirs").encrypt(encrypted.deployment().clone(), &dir.join("theirs"));
+    check(error_text(&deployment), "the certificate is of another authority");
 
-    let own = folder.join("own");
+    let own = dir.join("own");
     deployment = ours.encrypt(encrypted.deployment().clone(), &own);
     ours.certify(&own, "operator", "operator", 2001);
-    check(told(&deployment), "operator.pem: the certificate has expired: run `anabranch certify` again");
+    check(
+        error_text(&deployment),
+        "operator.pem: the certificate has expired: run `anabranch certify` again",
+    );
     ours.certify(&own, "operator", "client", 4000);
     check(
-        told(&deployment),
+        error_text(&deployment),
         "operator.pem: the certificate is that of client.anabranch, not of operator.anabranch",
     );
     std::fs::write(own.join("operator.pem"), "").expect("write");
-    check(told(&deployment), "operator.pem: holds no certificate");
+    check(error_text(&deployment), "operator.pem: holds no certificate");
     std::fs::remove_file(own.join("operator.pem")).expect("remove");
-    check(told(&deployment), "operator.pem: cannot be read");
+    check(error_text(&deployment), "operator.pem: cannot be read");
     ours.certify(&own, "front.0", "back.0", 4000);
     deployment.set_addresses(&[SocketAddr::from(([127, 0, 0, 1], 0)); 2]);
     let error = LocalCluster::start(protocol.clone(), deployment).err().expect("it cannot work");
@@ -261,17 +266,17 @@ fn wrong_certificate_files_are_explained() {
 
 #[test]
 fn nodes_of_two_authorities_do_not_meet_and_say_so() {
-    let (folder, protocol) = (TempDir::new("authorities"), relay());
+    let (dir, protocol) = (TempDir::new("authorities"), relay());
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]);
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("bind"));
     let addresses = listeners.each_ref().map(|l| l.local_addr().expect("address")).to_vec();
     deployment.set_addresses(&addresses);
     let mut nodes = Vec::new();
     for (listener, (node, name)) in listeners.into_iter().zip([(0, "ours"), (1, "theirs")]) {
-        let own = Authority::new(name).encrypt(deployment.clone(), &folder.join(name));
-        let seat = own.layout().seat(NodeIndex(node)).expect("a seat");
-        let driver =
-            start::driver(&protocol, &own, seat, listener, addresses.clone(), 1, true, None).expect("driver");
+        let own = Authority::new(name).encrypt(deployment.clone(), &dir.join(name));
+        let position = own.layout().position(NodeIndex(node)).expect("a seat");
+        let driver = start::driver(&protocol, &own, position, listener, addresses.clone(), 1, true, None)
+            .expect("driver");
         nodes.push((own, driver.remote(), std::thread::spawn(move || driver.run())));
     }
     let until = Instant::now() + Duration::from_secs(30);

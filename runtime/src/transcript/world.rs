@@ -27,7 +27,7 @@ fn parse_value(names: &Names, schema: &Schema, text: &str) -> Step<Value> {
 pub(super) struct World {
     protocol: &'static dyn Protocol,
     deployment: Option<Deployment>,
-    seats: Vec<Place>,
+    slots: Vec<Slot>,
     /// Messages in flight, oldest first.
     pending: Vec<Message>,
     /// External calls that have no result yet.
@@ -43,7 +43,7 @@ pub(super) struct World {
     shown: Vec<String>,
 }
 
-struct Place {
+struct Slot {
     name: String,
     node: Option<Box<dyn Node>>,
     incarnation: u64,
@@ -75,7 +75,7 @@ impl World {
         World {
             protocol,
             deployment: None,
-            seats: Vec::new(),
+            slots: Vec::new(),
             pending: Vec::new(),
             called: Vec::new(),
             calls: 0,
@@ -158,7 +158,7 @@ impl World {
         *self = World::new(self.protocol, std::mem::take(&mut self.shown));
         for i in 0..nodes {
             let name = deployment.node_name(NodeIndex(i));
-            self.seats.push(Place { name, node: None, incarnation: 0, log: Vec::new(), replaced: false });
+            self.slots.push(Slot { name, node: None, incarnation: 0, log: Vec::new(), replaced: false });
         }
         self.deployment = Some(deployment);
         let mut lines = Vec::new();
@@ -172,18 +172,18 @@ impl World {
     fn start(&mut self, i: usize) -> Step {
         let deployment = self.deployment.as_ref().expect("deployed before nodes start");
         let layout = deployment.layout();
-        let seat = layout.seat(NodeIndex(i as u32)).ok_or("no such node")?;
-        let place = &mut self.seats[i];
+        let position = layout.position(NodeIndex(i as u32)).ok_or("no such node")?;
+        let place = &mut self.slots[i];
         place.incarnation += 1;
         let setup = Setup {
             params: deployment.params.clone(),
             incarnation: place.incarnation,
             replaced: place.replaced && place.log.is_empty(),
-            ..Setup::first(layout, seat)
+            ..Setup::first(layout, position)
         };
         let mut node = self.protocol.node(setup);
         // Some views have rows only in a node that is traced. Other nodes run as they do when deployed.
-        let mut tables = self.protocol.tables().into_iter().filter(|t| t.role == seat.role);
+        let mut tables = self.protocol.tables().into_iter().filter(|t| t.role == position.role);
         let lacks =
             tables.any(|t| self.shown.iter().any(|name| name == t.name) && node.rows(t.name).is_none());
         node.trace(lacks);
@@ -196,12 +196,12 @@ impl World {
         self.macro_step(i)
     }
 
-    fn seat(&self, name: &str) -> Step<usize> {
-        self.seats.iter().position(|s| s.name == name).ok_or_else(|| format!("there is no node `{name}`"))
+    fn find_node(&self, name: &str) -> Step<usize> {
+        self.slots.iter().position(|s| s.name == name).ok_or_else(|| format!("there is no node `{name}`"))
     }
 
     fn live(&mut self, i: usize) -> Step<&mut Box<dyn Node>> {
-        let place = &mut self.seats[i];
+        let place = &mut self.slots[i];
         place.node.as_mut().ok_or_else(|| format!("{} has crashed", place.name))
     }
 
@@ -210,19 +210,19 @@ impl World {
         let mut lines = Vec::new();
         for deferred in 0.. {
             if deferred > DEFERRED {
-                return Err(format!("{}: a step that never ends", self.seats[i].name));
+                return Err(format!("{}: a step that never ends", self.slots[i].name));
             }
             self.ticks += 1;
             let args = TickArgs { now_ms: self.now_ms, seed: self.ticks };
             let mut out = Outbox::default();
             let broken = self.live(i)?.tick(&args, &mut out).err();
             if let Some(broken) = broken {
-                self.seats[i].node = None;
+                self.slots[i].node = None;
                 lines.push(format!("  stops: {broken}"));
                 break;
             }
             if !out.log.is_empty() {
-                self.seats[i].log.push(std::mem::take(&mut out.log));
+                self.slots[i].log.push(std::mem::take(&mut out.log));
             }
             lines.extend(self.take(i, &out)?);
             if !self.live(i)?.deferred() {
@@ -230,7 +230,7 @@ impl World {
             }
         }
         if !lines.is_empty() {
-            lines.insert(0, self.seats[i].name.clone());
+            lines.insert(0, self.slots[i].name.clone());
         }
         Ok(lines)
     }
@@ -262,7 +262,7 @@ impl World {
             lines.push(self.line(&message));
             self.pending.push(message);
         }
-        lines.extend(self.told(out)?);
+        lines.extend(self.describe_outputs(out)?);
         lines.extend(self.made(from, out)?);
         let mut answers: Vec<String> = Vec::new();
         for reply in &out.replies {
@@ -274,7 +274,7 @@ impl World {
     }
 
     /// Durable events, which go to the application.
-    fn told(&mut self, out: &Outbox) -> Step {
+    fn describe_outputs(&mut self, out: &Outbox) -> Step {
         let infos = self.protocol.events();
         let mut lines = Vec::new();
         let mut start = 0;
@@ -416,7 +416,7 @@ impl World {
     fn one_request(&mut self, rest: &str) -> Step<usize> {
         let again = rest.strip_prefix('r').and_then(|r| r.split_once(" at "));
         if let Some((number, at)) = again.and_then(|(n, at)| Some((n.trim().parse::<u64>().ok()?, at))) {
-            let at = self.seat(at.trim())?;
+            let at = self.find_node(at.trim())?;
             let (tag, bytes, _) =
                 self.requests.get(number.wrapping_sub(1) as usize).cloned().ok_or("no such request")?;
             return self.ask(at, tag, number, &bytes);
@@ -438,16 +438,16 @@ impl World {
         let number = self.requests.len() as u64 + 1;
         let at = match info.route {
             // For a partitioned instance, pick the partition as a client would.
-            Some(by) if !self.seats.iter().any(|s| s.name == place) => {
+            Some(by) if !self.slots.iter().any(|s| s.name == place) => {
                 let role = usize::from(info.role);
                 let deployed = &self.deployment.as_ref().expect("deployed before requests").roles[role];
                 let by = by(request(number), &mut Reader::new(&bytes)).ok_or("malformed arguments")?;
-                self.seat(&format!(
+                self.find_node(&format!(
                     "{place}.{}",
                     anabranch_core::node::partition_of(by, deployed.partitions)
                 ))?
             }
-            _ => self.seat(place)?,
+            _ => self.find_node(place)?,
         };
         self.requests.push((info.tag, bytes.clone(), at));
         self.ask(at, info.tag, self.requests.len() as u64, &bytes)
@@ -464,15 +464,15 @@ impl World {
         let fits: Box<dyn Fn(&Message) -> bool> = match words[..] {
             [] => Box::new(|_| true),
             ["to", name] => {
-                let to = self.seat(name)?;
+                let to = self.find_node(name)?;
                 Box::new(move |m| m.to == to)
             }
             ["from", name] => {
-                let from = self.seat(name)?;
+                let from = self.find_node(name)?;
                 Box::new(move |m| m.from == from)
             }
             ["from", a, "to", b] => {
-                let ends = (self.seat(a)?, self.seat(b)?);
+                let ends = (self.find_node(a)?, self.find_node(b)?);
                 Box::new(move |m| (m.from, m.to) == ends)
             }
             [name] if self.protocol.messages().iter().any(|m| m.name == name) => {
@@ -521,7 +521,7 @@ impl World {
                 ready.sort_by_key(|m| m.to);
             }
             for (i, message) in ready.iter().enumerate() {
-                let name = self.seats[message.to].name.clone();
+                let name = self.slots[message.to].name.clone();
                 let Ok(node) = self.live(message.to) else {
                     lines.push(format!("m{} is lost: {name} has crashed", message.number));
                     continue;
@@ -541,13 +541,13 @@ impl World {
         let until = self.now_ms + time;
         let mut lines = Vec::new();
         loop {
-            let mut nodes = self.seats.iter_mut().enumerate();
+            let mut nodes = self.slots.iter_mut().enumerate();
             let due = nodes.by_ref().filter_map(|(i, s)| Some((s.node.as_mut()?.next_due_ms()?, i))).min();
             let Some((due, i)) = due.filter(|(due, _)| *due <= until) else { break };
             self.now_ms = self.now_ms.max(due);
             let now = self.now_ms;
             if self.live(i)?.fire_due(now, usize::MAX) == 0 {
-                return Err(format!("{}: a timer is due and does not fire", self.seats[i].name));
+                return Err(format!("{}: a timer is due and does not fire", self.slots[i].name));
             }
             let at = lines.len();
             lines.extend(self.macro_step(i)?);
@@ -564,7 +564,7 @@ impl World {
 
     fn fire(&mut self, rest: &str) -> Step {
         let (name, timer) = rest.split_once(' ').ok_or("expected `fire node timer`")?;
-        let i = self.seat(name)?;
+        let i = self.find_node(name)?;
         let timers = self.protocol.timers();
         let tags: Vec<u16> = timers.iter().filter(|t| t.name == timer.trim()).map(|t| t.tag).collect();
         let rows = self.live(i)?.waiting();
@@ -579,10 +579,10 @@ impl World {
     }
 
     fn crash(&mut self, rest: &str) -> Step {
-        let i = self.seat(rest)?;
+        let i = self.find_node(rest)?;
         self.live(i)?;
         let group = self.fate(i);
-        group.iter().for_each(|&i| self.seats[i].node = None);
+        group.iter().for_each(|&i| self.slots[i].node = None);
         self.pending.retain(|m| group.len() == 1 || !(group.contains(&m.from) && group.contains(&m.to)));
         // Results of pending calls do not reach the next incarnation.
         self.called.retain(|called| !group.contains(&called.from));
@@ -597,14 +597,14 @@ impl World {
     }
 
     fn restart(&mut self, rest: &str, without_disk: bool) -> Step {
-        let i = self.seat(rest)?;
-        if self.seats[i].node.is_some() {
+        let i = self.find_node(rest)?;
+        if self.slots[i].node.is_some() {
             return Err(format!("{rest} runs: `crash` it first"));
         }
         let mut lines = Vec::new();
         for i in self.fate(i) {
             if without_disk {
-                (self.seats[i].log, self.seats[i].replaced) = (Vec::new(), true);
+                (self.slots[i].log, self.slots[i].replaced) = (Vec::new(), true);
             }
             lines.extend(self.start(i)?);
         }
@@ -613,7 +613,7 @@ impl World {
 
     fn show(&mut self, rest: &str) -> Step {
         let (name, table) = rest.split_once(' ').ok_or("expected `show node table`")?;
-        let i = self.seat(name)?;
+        let i = self.find_node(name)?;
         let table = table.trim();
         let role = self.names.roles.iter().position(|r| name.starts_with(&format!("{r}.")));
         let tables = self.protocol.tables();
@@ -630,7 +630,7 @@ impl World {
     }
 
     fn waiting(&mut self, rest: &str) -> Step {
-        let i = self.seat(rest)?;
+        let i = self.find_node(rest)?;
         let timers = self.protocol.timers();
         let rows = self.live(i)?.waiting();
         let line = |row: &anabranch_core::node::TimerRow| match timers.iter().find(|t| t.tag == row.timer) {
@@ -643,7 +643,7 @@ impl World {
     }
 
     fn line(&self, message: &Message) -> String {
-        format!("  m{} {} to {}", message.number, message.text, self.seats[message.to].name)
+        format!("  m{} {} to {}", message.number, message.text, self.slots[message.to].name)
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Security {
 impl Security {
     /// Loads the credentials that the deployment requires of `holder`: a node, a client or an operator.
     pub fn new(deployment: &Deployment, holder: Dialler) -> Result<Security, TlsError> {
-        let tls = deployment.tls.as_ref().map(|folder| Credentials::open(deployment, folder, holder));
+        let tls = deployment.tls.as_ref().map(|dir| Credentials::open(deployment, dir, holder));
         let secret = deployment.needs_secret().then(|| deployment.secret.clone());
         Ok(Security { tls: tls.transpose()?.map(Arc::new), secret, holder })
     }

@@ -12,10 +12,10 @@ use std::sync::Arc;
 pub(super) enum Credentials {}
 
 impl Credentials {
-    pub fn open(_: &Deployment, folder: &Path, _: Dialler) -> Result<Credentials, TlsError> {
+    pub fn open(_: &Deployment, dir: &Path, _: Dialler) -> Result<Credentials, TlsError> {
         let reason = "this program was built without encryption\n  help: in its Cargo.toml, give `anabranch-cli` (or `anabranch`, if it \
                       embeds nodes) the feature `tls`";
-        Err(TlsError::new(folder, reason))
+        Err(TlsError::new(dir, reason))
     }
     pub fn warning(&self) -> Option<String> {
         match *self {}

@@ -127,7 +127,7 @@ impl Handshake {
                 message[NONCE_END..]
                     .chunks(8)
                     .zip(&self.node)
-                    .any(|(wanted, own)| wanted == own)
+                    .any(|(expected, own)| expected == own)
                     .then_some(())?;
                 self.output = [&MAGIC[..], &random::<16>()].concat();
                 self.transcript = [&message[..], &self.output].concat();

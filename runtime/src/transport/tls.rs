@@ -1,8 +1,9 @@
 //! Mutual TLS over any non-blocking socket, for encryption and peer authentication.
 //!
 //! A certificate names its holder, such as `participant.2.anabranch`. The connecting side verifies the name of the node
-//! that it dialled; a client does so [after the handshake](any_node). The accepting side compares the certificate's name with the identity in the peer's `Hello`
-//! ([`Session::permits`]). The TLS handshake is internal to this file: reads drive it, and earlier writes wait for it.
+//! that it dialled; a client does so [after the handshake](any_node). The accepting side compares the certificate's
+//! name with the identity in the peer's `Hello` ([`Session::permits`]). The TLS handshake is internal to this file:
+//! reads drive it, and earlier writes wait for it.
 //!
 //! Two TLS features are unused:
 //! - `close_notify`, because frames carry the stream position, so a truncation is always detected.
@@ -69,22 +70,22 @@ impl Credentials {
     }
 
     /// Reads a holder's files, and verifies them as its peers will.
-    pub fn open(deployment: &Deployment, folder: &Path, holder: Dialler) -> Result<Credentials, TlsError> {
+    pub fn open(deployment: &Deployment, dir: &Path, holder: Dialler) -> Result<Credentials, TlsError> {
         let holders = deployment.certificate_holders();
         let name = |holder: &String| {
-            let odd = || TlsError::new(folder, format!("`{holder}` cannot be written into a certificate"));
+            let odd = || TlsError::new(dir, format!("`{holder}` cannot be written into a certificate"));
             ServerName::try_from(certificate_name(holder)).map_err(|_| odd())
         };
         let names = holders.iter().map(name).collect::<Result<Vec<_>, _>>()?;
 
-        let path = folder.join("authority.pem");
+        let path = dir.join("authority.pem");
         let mut authority = RootCertStore::empty();
         for certificate in certificates(&path, &read(&path)?)? {
             authority.add(certificate).map_err(|error| TlsError::new(&path, explain(&error)))?;
         }
         let authority = Arc::new(authority);
 
-        let path = folder.join(format!("{}.pem", holders[place(holder)]));
+        let path = dir.join(format!("{}.pem", holders[place(holder)]));
         let failed = |error: rustls::Error| TlsError::new(&path, explain(&error));
         let text = read(&path)?;
         let own = certificates(&path, &text)?;

@@ -28,7 +28,7 @@ impl Minter {
     /// The generator for the node that `setup` describes.
     pub fn new(setup: &Setup) -> Minter {
         let name = if let Ids::Counted { name } = setup.ids { name } else { 0 };
-        let node = u32::from(name) << 16 | setup.layout.index(setup.seat).0;
+        let node = u32::from(name) << 16 | setup.layout.index(setup.position).0;
         Minter {
             node,
             incarnation: setup.incarnation,

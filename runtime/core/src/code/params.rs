@@ -66,14 +66,15 @@ pub fn check_first(
     problems: &mut Vec<String>,
 ) {
     let size = &layout.roles[usize::from(role)];
-    let seat = |(instance, partition)| crate::node::NodePosition { role, instance, partition };
-    let mut seats = (0..size.instances).flat_map(|i| (0..size.partitions).map(move |p| (i, p))).map(seat);
-    let mut env = crate::node::Env { layout: layout.clone().into(), seat: seat((0, 0)), params };
-    let lacks = |seat| {
-        env.seat = seat;
+    let position = |(instance, partition)| crate::node::NodePosition { role, instance, partition };
+    let mut positions =
+        (0..size.instances).flat_map(|i| (0..size.partitions).map(move |p| (i, p))).map(position);
+    let mut env = crate::node::Env { layout: layout.clone().into(), position: position((0, 0)), params };
+    let lacks = |position| {
+        env.position = position;
         leaves.eval(leaf, &[], &env).is_none()
     };
-    if seats.any(lacks) {
+    if positions.any(lacks) {
         problems
             .push(format!("the first value of `{name}` cannot be calculated from these params and sizes"));
     }

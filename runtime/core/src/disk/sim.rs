@@ -60,8 +60,8 @@ enum DirOp {
 struct File {
     data: Vec<u8>,
     synced: Vec<u8>,
-    /// All changes since the last sync are within `stable_len..dirty_end`.
-    stable_len: usize,
+    /// All changes since the last sync are within `durable_len..dirty_end`.
+    durable_len: usize,
     dirty_end: usize,
     /// Lengths since the last sync, the synced one first.
     lengths: Vec<usize>,
@@ -121,7 +121,7 @@ impl SimDisk {
         let file = &mut state.files[file];
         let Some(byte) = file.data.get_mut(offset) else { return false };
         *byte ^= 1 << bit;
-        (file.stable_len, file.dirty_end) = (0, file.data.len());
+        (file.durable_len, file.dirty_end) = (0, file.data.len());
         file.settle();
         true
     }
@@ -146,9 +146,9 @@ impl File {
         // Copy only the dirty range, so that a sync's cost is proportional to the writes since the last one.
         self.synced.resize(self.data.len(), 0);
         let end = self.dirty_end.min(self.data.len());
-        let written = self.stable_len.min(end)..end;
+        let written = self.durable_len.min(end)..end;
         self.synced[written.clone()].copy_from_slice(&self.data[written]);
-        (self.stable_len, self.dirty_end) = (self.data.len(), 0);
+        (self.durable_len, self.dirty_end) = (self.data.len(), 0);
         self.lengths.clear();
     }
 
@@ -172,7 +172,7 @@ impl File {
                 1 => usize::from(at >= torn) * 2,
                 _ => rng.below(4),
             };
-            let unsynced = self.stable_len.saturating_sub(at);
+            let unsynced = self.durable_len.saturating_sub(at);
             let written = self.dirty_end.saturating_sub(at);
             for (i, byte) in sector.iter_mut().enumerate().take(written).skip(unsynced) {
                 match fate {
@@ -196,7 +196,7 @@ impl File {
     /// Simulates a failed sync: data that did not reach the medium is still marked as clean.
     fn fail(&mut self, rng: &mut Rng) {
         self.synced = self.left(rng);
-        (self.stable_len, self.dirty_end) = (self.data.len(), 0);
+        (self.durable_len, self.dirty_end) = (self.data.len(), 0);
         self.lengths.clear();
     }
 }
@@ -225,7 +225,7 @@ impl State {
         self.names = names;
         for file in &mut self.files {
             lost |= file.lose(rng);
-            (file.stable_len, file.dirty_end) = (0, file.data.len());
+            (file.durable_len, file.dirty_end) = (0, file.data.len());
         }
         lost
     }
@@ -304,7 +304,7 @@ impl Disk for SimDisk {
             file.data.resize(end, 0);
         }
         file.data[at..end].copy_from_slice(done);
-        (file.stable_len, file.dirty_end) = (file.stable_len.min(at), file.dirty_end.max(end));
+        (file.durable_len, file.dirty_end) = (file.durable_len.min(at), file.dirty_end.max(end));
         state.written += done.len() as u64;
         if done.len() < bytes.len() {
             return Err(error("write", name, DiskErrorKind::Full));

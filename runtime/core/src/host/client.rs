@@ -4,8 +4,8 @@
 //! [`Client::flush`] before it waits. While any request is open, requests are numbered consecutively, except for a
 //! [`detour`]. They are kept in a window indexed by number, so that a response finds its request without hashing.
 //!
-//! Each shard of a sharded protocol has a window of its own, with its own session, leader and response time. So a stalled shard
-//! delays only its own keys, and no two shards see the same `Req`.
+//! Each shard of a sharded protocol has a window of its own, with its own session, leader and response time. So a
+//! stalled shard delays only its own keys, and no two shards see the same `Req`.
 
 mod alarms;
 mod detour;
@@ -71,7 +71,7 @@ const FRAME: usize = 16 << 10;
 enum Phase {
     Down,
     Dialled,
-    Greeted,
+    HelloSent,
     /// The handshake is complete, but the node has not yet said whether it speculates.
     Met,
     Up,
@@ -126,7 +126,9 @@ impl<S> Remote<S> {
 
     /// Whether the node has missed a heartbeat.
     fn is_overdue(&self, pace: Pace, now: Duration) -> bool {
-        self.conn.as_ref().is_some_and(|conn| now.saturating_sub(conn.last_heard) > pace.beat + 2 * pace.look)
+        self.conn
+            .as_ref()
+            .is_some_and(|conn| now.saturating_sub(conn.last_heard) > pace.beat + 2 * pace.housekeeping)
     }
 
     /// Whether a request can be sent now.
@@ -198,7 +200,7 @@ pub struct Client<S> {
     windows: Vec<Window>,
     /// The Unix time at which `now` was zero, if request numbers follow the clock.
     epoch: Option<Duration>,
-    numbers_tell_time: bool,
+    numbers_are_timestamps: bool,
     open: usize,
     /// Completed requests. The caller drains this.
     pub done: Vec<Completion>,
@@ -306,8 +308,8 @@ impl<S: Sock> Client<S> {
         roles.sort_unstable();
         roles.dedup();
         let remote = |(i, name): (usize, &String)| {
-            let seat = layout.seat(NodeIndex(i as u32)).expect("a name per node");
-            roles.contains(&seat.role).then(|| Remote::new(name.clone(), now))
+            let position = layout.position(NodeIndex(i as u32)).expect("a name per node");
+            roles.contains(&position.role).then(|| Remote::new(name.clone(), now))
         };
         let remotes = names.iter().enumerate().map(remote).collect();
         let mut kinds = vec![None; requests.iter().map(|r| usize::from(r.tag) + 1).max().unwrap_or(0)];
@@ -341,7 +343,7 @@ impl<S: Sock> Client<S> {
             kinds,
             remotes,
             epoch: None,
-            numbers_tell_time: super::clock::numbers_tell_time(protocol)
+            numbers_are_timestamps: super::clock::numbers_are_timestamps(protocol)
                 && protocol.requests().iter().any(|request| request.resend),
             open: 0,
             done: Vec::new(),
@@ -376,7 +378,7 @@ impl<S: Sock> Client<S> {
             kinds: self.kinds.clone(),
             remotes: self.remotes.iter().map(|known| known.as_ref().map(remote)).collect(),
             epoch: None,
-            numbers_tell_time: self.numbers_tell_time,
+            numbers_are_timestamps: self.numbers_are_timestamps,
             open: 0,
             windows: (0..).zip(&self.windows).map(window).collect(),
             done: Vec::new(),
@@ -394,8 +396,8 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Uses one session for all shards, so that requests have the `Req`s that they would have without shards. Call it before the
-    /// client connects.
+    /// Uses one session for all shards, so that requests have the `Req`s that they would have without shards. Call it
+    /// before the client connects.
     #[doc(hidden)]
     pub fn share_session(&mut self) {
         self.windows.truncate(1);
@@ -409,18 +411,18 @@ impl<S: Sock> Client<S> {
     /// Merges `directory`, which lists empty member slots and the addresses of moved nodes. Connected nodes send such
     /// updates too.
     pub fn learn(&mut self, directory: &Directory, now: Duration) {
-        for seat in self.directory.merge(directory) {
-            let absent = self.directory.is_absent(seat);
-            let Some(Some(remote)) = self.remotes.get_mut(seat as usize) else { continue };
+        for slot in self.directory.merge(directory) {
+            let absent = self.directory.is_absent(slot);
+            let Some(Some(remote)) = self.remotes.get_mut(slot as usize) else { continue };
             remote.absent = absent;
             (remote.refusal, remote.backoff) = (None, Duration::ZERO);
             let waiting = std::mem::take(&mut remote.waiting);
-            self.broken(seat as usize, now);
+            self.broken(slot as usize, now);
             if absent {
-                self.lost(seat as usize, now);
+                self.lost(slot as usize, now);
             }
             // These requests go to another instance, or wait again.
-            waiting.into_iter().for_each(|number| self.retry_at(self.ticket(seat, number), now));
+            waiting.into_iter().for_each(|number| self.retry_at(self.ticket(slot, number), now));
         }
     }
 
@@ -504,7 +506,7 @@ impl<S: Sock> Client<S> {
         let nodes =
             self.remotes.iter().zip(0..).filter_map(|(remote, i)| Some((NodeIndex(i), remote.as_ref()?)));
         let nodes: Vec<_> = nodes.filter(|(_, remote)| !remote.absent).collect();
-        let role = |node: NodeIndex| self.layout.seat(node).expect("a known node").role;
+        let role = |node: NodeIndex| self.layout.position(node).expect("a known node").role;
         let up = |(_, remote): &(NodeIndex, &Remote<S>)| remote.phase == Phase::Up;
         let (mut missing, mut refusing, mut refused) = (Vec::new(), Vec::new(), None);
         for fellows in nodes.chunk_by(|a, b| role(a.0) == role(b.0)) {
@@ -552,14 +554,14 @@ impl<S: Sock> Client<S> {
         let mut dials = Vec::new();
         let is_due = |remote: &Remote<S>| remote.dial_at.is_some_and(|at| at <= now);
         // A connected node announces new members, so empty slots need no dialling.
-        let tells = |remote: &Remote<S>| remote.phase == Phase::Up && !remote.absent;
+        let announces = |remote: &Remote<S>| remote.phase == Phase::Up && !remote.absent;
         for i in 0..self.remotes.len() {
             if !self.remotes[i].as_ref().is_some_and(is_due) {
                 continue;
             }
-            let told = self.remotes_of(self.window_of(i as u32)).any(tells);
+            let announced = self.remotes_of(self.window_of(i as u32)).any(announces);
             let remote = self.remote(i as u32);
-            remote.dial_at = (remote.absent && told).then_some(now + SPARE_PAUSE);
+            remote.dial_at = (remote.absent && announced).then_some(now + SPARE_PAUSE);
             if remote.dial_at.is_none() {
                 dials.push(i);
             }
@@ -622,7 +624,7 @@ impl<S: Sock> Client<S> {
         timeout: Duration,
         now: Duration,
     ) {
-        if self.is_void(token) {
+        if self.is_rolled_back(token) {
             return;
         }
         let kind =
@@ -674,8 +676,8 @@ impl<S: Sock> Client<S> {
         let number = ticket.number;
         self.open += 1;
         // Replicas might not recognise a later retry as a duplicate.
-        let patience = timeout.min(if resend { REMEMBERED_FOR / 2 } else { FOR_EVER });
-        let deadline = now + patience;
+        let timeout = timeout.min(if resend { REMEMBERED_FOR / 2 } else { FOR_EVER });
+        let deadline = now + timeout;
         let traced = self.traced > 0 && number.is_multiple_of(self.traced);
         // The fast path of `send`, inlined before the request is stored.
         let remote = self.remote(node);
@@ -718,8 +720,8 @@ impl<S: Sock> Client<S> {
         // Multiplying a `Duration` costs a division.
         let travel = (nanos(PER_BYTE) * pending.args.len() as u64)
             .min(nanos(pending.deadline.saturating_sub(now)) / 2);
-        let patience = nanos(RETRY_AFTER).max(OVERDUE * usual_ns) << pending.repeats.min(4);
-        self.set_retry(ticket, now + Duration::from_nanos(patience.max(travel)), true);
+        let timeout = nanos(RETRY_AFTER).max(OVERDUE * usual_ns) << pending.repeats.min(4);
+        self.set_retry(ticket, now + Duration::from_nanos(timeout.max(travel)), true);
     }
 
     /// The window of the requests that go to a node.
@@ -891,7 +893,7 @@ impl<S: Sock> Client<S> {
     fn complete(&mut self, ticket: Ticket, outcome: Result<Bytes, CallError<Bytes>>) {
         let Some(&mut Pending { token, watched, .. }) = self.pending_mut(ticket) else { return };
         if watched {
-            self.tell(
+            self.notify(
                 ticket,
                 if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) { HEARD } else { LEFT },
             );
@@ -905,7 +907,7 @@ impl<S: Sock> Client<S> {
 
     /// Tells the node that watches a request about its outcome (`HEARD` or `LEFT`). The notice is ordered after the
     /// request, even across reconnects.
-    fn tell(&mut self, ticket @ Ticket { number, .. }: Ticket, word: u16) {
+    fn notify(&mut self, ticket @ Ticket { number, .. }: Ticket, word: u16) {
         let Some(node) = self.pending_mut(ticket).filter(|p| p.watched && p.sent).map(|p| p.node) else {
             return;
         };
@@ -913,11 +915,11 @@ impl<S: Sock> Client<S> {
         if let Some((number, node)) =
             thread.map_or(Some((number, node)), |thread| thread.heard((number, node)))
         {
-            self.tell_node(node, number, word);
+            self.notify_node(node, number, word);
         }
     }
 
-    fn tell_node(&mut self, node: u32, number: u64, word: u16) {
+    fn notify_node(&mut self, node: u32, number: u64, word: u16) {
         if self.remote(node).boot.is_some() {
             // The notice has no dependencies, and is not traced.
             self.remote(node).stream.headed(&[], false);
@@ -929,10 +931,10 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Abandons the watched requests whose tokens match `unwanted`.
-    pub fn abandon(&mut self, unwanted: impl Fn(u64) -> bool) {
+    /// Abandons the watched requests whose tokens match `is_abandoned`.
+    pub fn abandon(&mut self, is_abandoned: impl Fn(u64) -> bool) {
         for ticket in self.all_tickets() {
-            if self.pending_mut(ticket).is_some_and(|p| p.watched && unwanted(p.token)) {
+            if self.pending_mut(ticket).is_some_and(|p| p.watched && is_abandoned(p.token)) {
                 self.complete(ticket, Err(CallError::Unknown("nobody waits for it".into())));
             }
         }

@@ -36,7 +36,7 @@ impl Lead {
 }
 
 /// Whether a protocol may use the numbers of requests as timestamps: in a state machine with sessions, or in its rules.
-pub(super) fn numbers_tell_time(protocol: &dyn crate::node::Protocol) -> bool {
+pub(super) fn numbers_are_timestamps(protocol: &dyn crate::node::Protocol) -> bool {
     let mut lines = protocol.text().lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.any(|line| line.contains("machine ") || line.contains("req.number"))
 }
@@ -61,7 +61,8 @@ impl Clock {
         Clock { now, wall_ms: 0, started_at: now, resumed_at: now, leads, agreed, behind_ms: 0 }
     }
 
-    /// Begins a round, and returns how long the node was paused before it. Rounds are normally at most `interval` apart.
+    /// Begins a round, and returns how long the node was paused before it. Rounds are normally at most `interval`
+    /// apart.
     #[inline]
     pub fn advance(&mut self, now: Duration, wall_ms: u64, interval: Duration) -> Duration {
         let paused = now.saturating_sub(self.now + interval + PROGRESS_TIMEOUT);

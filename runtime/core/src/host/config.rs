@@ -41,14 +41,14 @@ impl Default for Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     /// The interval of housekeeping.
-    pub look: Duration,
+    pub housekeeping: Duration,
     /// A connection that is idle for this long gets a heartbeat. It must be well below the timeout of five seconds.
     pub beat: Duration,
 }
 
 impl Default for Pace {
     fn default() -> Pace {
-        Pace { look: Duration::from_millis(100), beat: Duration::from_millis(400) }
+        Pace { housekeeping: Duration::from_millis(100), beat: Duration::from_millis(400) }
     }
 }
 
@@ -77,7 +77,7 @@ pub struct Config {
     /// The hash of the layout, which all nodes share.
     pub layout: u64,
     /// The hash of the durability settings: whether nodes have WALs, which of them speculate, and whether there is an
-    /// arbiter. Nodes that differ in it refuse each other. It is 0 under group commit.
+    /// fencing coordinator. Nodes that differ in it refuse each other. It is 0 under group commit.
     pub durability: u64,
     /// This node's address in its deployment file. Peers refuse the node if they know that it has moved from there.
     pub address: Option<std::net::SocketAddr>,
@@ -96,7 +96,7 @@ pub struct Config {
     /// By tag of a request: the tag of its event `gone`, if a rule reads that.
     pub gone: BTreeMap<u16, u16>,
     /// Whether the numbers of requests are used as timestamps, so that none may come from the future.
-    pub numbers_tell_time: bool,
+    pub numbers_are_timestamps: bool,
     /// The tags of calls that start before the changes behind them are durable.
     pub early: Vec<u16>,
     /// Bounds on memory and frames.
@@ -118,7 +118,8 @@ pub struct Config {
     /// The role has nothing durable. Its WAL holds only notes, so its outputs depend neither on that WAL nor on the
     /// inputs of earlier incarnations.
     pub stateless: bool,
-    /// By peer: the last incarnation that this node met before it restarted ([`Environment::met`](super::Environment::met)).
+    /// By peer: the last incarnation that this node met before it restarted
+    /// ([`Environment::met`](super::Environment::met)).
     pub met: BTreeMap<u32, PeerIncarnation>,
 }
 
@@ -131,11 +132,11 @@ impl Config {
         self.names.get(node as usize).map_or("?", String::as_str)
     }
 
-    /// The default settings for the node in the member slot `seat`.
+    /// The default settings for the node at `position`.
     pub fn new(
         protocol: &dyn Protocol,
         layout: &Layout,
-        seat: NodePosition,
+        position: NodePosition,
         names: Arc<[String]>,
         incarnation: u64,
         boot: u64,
@@ -148,13 +149,15 @@ impl Config {
             (resend[tag], early_answers[tag]) = (request.resend, request.early);
         }
         let early = |name: &str| protocol.functions().is_some_and(|functions| functions.bounds(name).early);
-        let me = layout.index(seat).0;
+        let me = layout.index(position).0;
         Config {
             names,
-            roles: (0..layout.nodes()).filter_map(|node| Some(layout.seat(NodeIndex(node))?.role)).collect(),
+            roles: (0..layout.nodes())
+                .filter_map(|node| Some(layout.position(NodeIndex(node))?.role))
+                .collect(),
             votes: (0..protocol.roles().len() as u16).map(|role| votes(protocol, role)).collect(),
             me,
-            partitions: layout.roles[usize::from(seat.role)].partitions,
+            partitions: layout.roles[usize::from(position.role)].partitions,
             agreed_params: 0,
             has_diverged: false,
             request_time: protocol.request_time(),
@@ -170,7 +173,7 @@ impl Config {
             resend,
             early_answers,
             gone: requests.iter().filter_map(|r| Some((r.tag, r.gone?))).collect(),
-            numbers_tell_time: clock::numbers_tell_time(protocol),
+            numbers_are_timestamps: clock::numbers_are_timestamps(protocol),
             early: protocol.calls().iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
             limits: Limits::default(),
             requests_per_round: None,

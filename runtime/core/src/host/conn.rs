@@ -372,7 +372,7 @@ mod tests {
         let lengths = [9, 70_000, 100_000, 0, 5, 300_000, 65_536 - frame::HEADER, 3 << 20, 65_000, 80_000, 1];
         let payloads = Vec::from_iter(lengths.map(|n| Vec::from_iter((0..n).map(|at| (at * 7 + n) as u8))));
         let mut bytes = Vec::new();
-        payloads.iter().for_each(|payload| frame::push(&mut bytes, Header::side(Kind::Tell), payload));
+        payloads.iter().for_each(|payload| frame::push(&mut bytes, Header::side(Kind::QueryReply), payload));
         for at_once in [37, 1448, 70_089, 70_090, 200_000, bytes.len()] {
             let (mut conn, mut taken, mut own) = (Conn::new(Dripping(&bytes, 0), Duration::ZERO), 0, 0);
             while !conn.sock.0.is_empty() {

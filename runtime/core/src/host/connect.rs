@@ -106,7 +106,7 @@ impl<O: Environment> Host<O> {
             layout: self.config.layout,
             durability: self.config.durability,
             at: self.config.address.map_or(0, address_hash),
-            seat: self.directory().handshake_entry(self.config.me),
+            slot: self.directory().handshake_entry(self.config.me),
             extent: self.extent(),
             from: Dialler::Node(self.config.me),
             to: peer,
@@ -117,7 +117,8 @@ impl<O: Environment> Host<O> {
         };
         let link = self.net.links.get_mut(number).expect("the connection is open");
         link.handshake_sent(peer);
-        let header = Header { stable: self.config.agreed_params, ..Header::hello(&mut self.handshakes.sent) };
+        let header =
+            Header { durable: self.config.agreed_params, ..Header::hello(&mut self.handshakes.sent) };
         link.conn.push(header, &hello.encode());
         self.flush(number, now);
     }
@@ -131,7 +132,7 @@ impl<O: Environment> Host<O> {
         payload: &[u8],
         now: Duration,
     ) -> Result<(), End> {
-        if let With::Greeted(peer) = link.with() {
+        if let With::HelloSent(peer) = link.with() {
             return self.on_welcome(link, peer, payload, now).map_err(|why| End::Refused(Some(peer), why));
         }
         let hello = Hello::decode(payload).ok_or(End::Refused(None, Refusal::Malformed))?;
@@ -140,7 +141,7 @@ impl<O: Environment> Host<O> {
         if self.last_handshake(&hello).is_some_and(|last| (1..=*last).contains(&header.ack)) {
             return Err(End::Closed);
         }
-        if let Err(why) = self.on_hello(link, &hello, header.stable, now) {
+        if let Err(why) = self.on_hello(link, &hello, header.durable, now) {
             if why == Refusal::Layout && header.pressed {
                 self.offer_placement(link, &hello);
             }
@@ -191,7 +192,7 @@ impl<O: Environment> Host<O> {
         }
         link.conn.sock.permits(hello.from)?;
         if hello.to != config.me {
-            return Err(Refusal::Seat { meant: hello.to, is: config.me });
+            return Err(Refusal::WrongNode { meant: hello.to, is: config.me });
         }
         if hello.deployment != config.deployment {
             return Err(Refusal::Deployment);
@@ -227,19 +228,19 @@ impl<O: Environment> Host<O> {
         now: Duration,
     ) -> Result<(u64, Extent), Refusal> {
         // Some releases send all that they know of their member slot.
-        let seat = hello.seat.handshake_entry(from);
+        let slot = hello.slot.handshake_entry(from);
         if !self.members.is_peer(from) {
             return Err(Refusal::Malformed);
         }
         let directory = self.members.directory();
-        if from < self.config.me || seat.entry(from) > directory.entry(from) {
+        if from < self.config.me || slot.entry(from) > directory.entry(from) {
             let ours = directory.change_of(from);
             // A node that waits for an empty member slot is not the one that has left it.
             let waits = ours.is_absent(from) && hello.incarnation >= ours.since(from);
-            if ours.entry(from) > seat.entry(from) && !waits {
+            if ours.entry(from) > slot.entry(from) && !waits {
                 link.conn.push(Header::side(Kind::Directory), ours.to_string().as_bytes());
             }
-            self.members.learn(&seat);
+            self.members.learn(&slot);
             if from < self.config.me {
                 self.net.links.dial_now(from, now);
             }
@@ -272,7 +273,8 @@ impl<O: Environment> Host<O> {
         hello: &Hello,
         now: Duration,
     ) -> Result<u64, Refusal> {
-        // To clients, a waiting node is down. One that had a session with an earlier incarnation learns that it is lost.
+        // To clients, a waiting node is down. One that had a session with an earlier incarnation learns that it is
+        // lost.
         if self.is_waiting() {
             return Err(if hello.peer_boot == 0 { Refusal::Stopping } else { Refusal::Forgotten });
         }
@@ -282,7 +284,7 @@ impl<O: Environment> Host<O> {
         if !self.replicas.is_sound() {
             return Err(Refusal::Diverged);
         }
-        if self.config.numbers_tell_time && hello.at != 0 {
+        if self.config.numbers_are_timestamps && hello.at != 0 {
             self.clock.check_client(hello.at)?;
         }
         if self.is_crowded() {
@@ -352,7 +354,7 @@ impl<O: Environment> Host<O> {
         if let Some(speculation) = &self.speculation {
             speculation.send_positions(link, self.durability.durable());
         }
-        let clock = self.config.numbers_tell_time.then(|| self.clock.wall_ms().to_le_bytes().to_vec());
+        let clock = self.config.numbers_are_timestamps.then(|| self.clock.wall_ms().to_le_bytes().to_vec());
         let confirmation = self.barrier.confirmation(peer, &self.net.peers, &self.members);
         for payload in [clock, confirmation, self.history_report(peer)].into_iter().flatten() {
             link.conn.push(self.net.peers[peer].stream.beat(self.backpressure.is_pressed()), &payload);
@@ -387,8 +389,9 @@ impl<O: Environment> Host<O> {
         }
         let state = &self.net.peers[peer];
         // If this node had been replaced with the peer, it would not know the peer's earlier data directory.
-        let is_replaced = (1..extent.epoch).contains(&state.life.stable.epoch);
-        // Members on different hosts are replaced one after the other, and the first one may have met the old state of the next.
+        let is_replaced = (1..extent.epoch).contains(&state.last_known.durable.epoch);
+        // Members on different hosts are replaced one after the other, and the first one may have met the old state of
+        // the next.
         let has_state = self.config.extent.epoch > 0 && !(self.config.replaced && self.is_waiting());
         if is_replaced && has_state && self.barrier.includes(peer) && !self.barrier.policy.is_replaced_alone()
         {
@@ -401,14 +404,14 @@ impl<O: Environment> Host<O> {
                 return Err(Refusal::Double);
             }
             // Each start in a data directory has a greater number. So the same number means another directory.
-            let earlier =
-                incarnation < last.incarnation || incarnation == last.incarnation && !self.outside.forgets();
+            let earlier = incarnation < last.incarnation
+                || incarnation == last.incarnation && !self.outside.is_volatile();
             // A fenced incarnation may have appended more than its successor, and none of that counts.
-            let has_more = last.stable.lacks(extent) && !self.outside.contested();
+            let has_more = last.durable.lacks(extent) && !self.outside.contested();
             // A directory that starts among the node's past incarnations would reuse their ids and numbers.
             let reuses =
-                last.stable.epoch > 0 && (last.stable.epoch + 1..=last.incarnation).contains(&extent.epoch);
-            if extent.lacks(last.stable) || earlier && !has_more || reuses {
+                last.durable.epoch > 0 && (last.durable.epoch + 1..=last.incarnation).contains(&extent.epoch);
+            if extent.lacks(last.durable) || earlier && !has_more || reuses {
                 return Err(Refusal::Superseded);
             }
             // Dependencies name incarnations, so the peer must restart with a greater number.
@@ -429,18 +432,22 @@ impl<O: Environment> Host<O> {
         }
         let state = &mut self.net.peers[peer];
         state.fate.admit(state.boot, boot)?;
-        let before = last.map(|last| last.stable).filter(|stable| stable.epoch == extent.epoch);
-        let stable = before.unwrap_or(Extent { record: 0, ..extent });
-        state.life =
-            PeerIncarnation { incarnation, boot, seat: self.members.directory().version(peer), stable };
+        let before = last.map(|last| last.durable).filter(|durable| durable.epoch == extent.epoch);
+        let durable = before.unwrap_or(Extent { record: 0, ..extent });
+        state.last_known = PeerIncarnation {
+            incarnation,
+            boot,
+            slot_version: self.members.directory().version(peer),
+            durable,
+        };
         self.net.peers.save_soon(now);
         Ok(())
     }
 
     /// Attaches the stream to an incarnation, and returns how much of the peer's stream has arrived.
     ///
-    /// If the two sides disagree on what was exchanged, neither can tell what was lost. The peer is then evicted, so that
-    /// it restarts instead of being refused for ever.
+    /// If the two sides disagree on what was exchanged, neither can tell what was lost. The peer is then evicted, so
+    /// that it restarts instead of being refused for ever.
     fn resume_stream(&mut self, peer: u32, boot: u64, knows_us: bool, received: u64) -> Result<u64, Refusal> {
         self.barrier.reconnected(peer);
         let state = &mut self.net.peers[peer];
@@ -611,7 +618,7 @@ impl<O: Environment> Host<O> {
                     let so_far = self.counters.malformed;
                     tracing::warn!(node = %self.config.name(), from = ?link.with(), at, so_far, "connection closed: {reason}");
                 }
-                if let With::Greeted(peer) = link.with() {
+                if let With::HelloSent(peer) = link.with() {
                     self.note_refusal(peer, reason.clone());
                 }
                 self.counters.malformed_reason = reason;

@@ -62,7 +62,7 @@ pub struct Counters {
     pub broken_links: u64,
     /// Receivers evicted because they fell too far behind.
     pub given_up: u64,
-    /// Nodes that this node has fenced as the arbiter.
+    /// Nodes that this node has fenced as the fencing coordinator.
     pub cut_off: u64,
     /// Rollbacks, each because another node lost records that this node's state depended on.
     pub undone: u64,

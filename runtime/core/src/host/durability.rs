@@ -133,7 +133,7 @@ impl Durability {
             let message = "4 GB of durable rows or snapshots changed at once, which is more than one WAL record can hold";
             Broken { message: message.into() }
         }
-        if self.record.len() + out.log.len() > RECORD_BYTES && !outside.forgets() {
+        if self.record.len() + out.log.len() > RECORD_BYTES && !outside.is_volatile() {
             Err(too_long())
         } else {
             Ok(())
@@ -144,14 +144,14 @@ impl Durability {
     #[inline]
     pub fn collect(&mut self, out: &mut Outbox, outside: &impl Environment) {
         if !out.log.is_empty() {
-            if !outside.forgets() {
+            if !outside.is_volatile() {
                 // The ticks of a round share a record, since their outputs wait together anyway.
                 push_tick(&mut self.record, &mut out.log);
             }
             empty(&mut out.log);
         }
         if !out.events.ends.is_empty() {
-            if outside.listens() {
+            if outside.has_subscriber() {
                 append(&mut out.events, &mut self.events);
             }
             clear(&mut out.events);
@@ -256,7 +256,7 @@ impl Durability {
         });
         spans.iter().for_each(|span| outside.traced(span));
         if !self.events.ends.is_empty() {
-            outside.tell(&self.events)?;
+            outside.deliver_events(&self.events)?;
             clear(&mut self.events);
         }
         if !self.calls.ends.is_empty() {
@@ -321,7 +321,7 @@ impl Durability {
             self.held.pop_front_if(|held| held.record <= self.durable && is_certain(&held.on))
         {
             if !held.events.ends.is_empty() {
-                outside.tell(&held.events)?;
+                outside.deliver_events(&held.events)?;
             }
             held.spans.iter().for_each(|span| outside.traced(span));
             self.start_calls(&held.calls, outside);

@@ -14,7 +14,7 @@ use crate::node::{Layout, NodeIndex, Protocol, TableRouting};
 use std::time::Duration;
 
 /// How long a group with a sequencer works without a member.
-const SEQUENCER_PATIENCE: Duration = Duration::from_secs(2);
+const SEQUENCER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node may close its connections with members when it resumes, and does not halt while they reopen.
 pub(super) const RECONNECT: Duration = Duration::from_secs(1);
 
@@ -59,8 +59,8 @@ impl GroupPolicy {
     }
 }
 
-/// Whether all durable state of these roles is in one of them, and each row is in the partition of its key. No rule then
-/// joins the rows of two partitions, so the loss of one concerns only its keys.
+/// Whether all durable state of these roles is in one of them, and each row is in the partition of its key. No rule
+/// then joins the rows of two partitions, so the loss of one concerns only its keys.
 fn is_divided_by_key(protocol: &dyn Protocol, roles: &[u16]) -> bool {
     let (mut durable, tables, events) = (protocol.logged(), protocol.tables(), protocol.events());
     durable.retain(|relation| roles.contains(&relation.role));
@@ -84,8 +84,8 @@ fn is_divided_by_key(protocol: &dyn Protocol, roles: &[u16]) -> bool {
 }
 
 impl<O: Environment> Host<O> {
-    /// Sets how the node treats the other members of its group. By default it never halts, and rejects a member that was
-    /// replaced without it.
+    /// Sets how the node treats the other members of its group. By default it never halts, and rejects a member that
+    /// was replaced without it.
     pub fn set_group_policy(&mut self, policy: GroupPolicy) {
         self.barrier.policy = policy;
     }
@@ -111,7 +111,7 @@ impl<O: Environment> Host<O> {
         let yields = policy.fails_over && self.net.peers.numbers().any(can_take_over);
         let is_overdue = |member: u32| {
             let since = self.net.heard_at(member).max(self.clock.resumed_at());
-            self.barrier.is_halted() || now.saturating_sub(since) > SEQUENCER_PATIENCE
+            self.barrier.is_halted() || now.saturating_sub(since) > SEQUENCER_TIMEOUT
         };
         let must_halt =
             self.disconnected_members().any(|member| yields || policy.has_sequencer && is_overdue(member));

@@ -25,7 +25,7 @@ pub(super) struct Shutdown {
 impl<O: Environment> Host<O> {
     #[cold]
     pub(super) fn housekeeping(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
-        self.housekeeping_at = now + self.config.pace.look;
+        self.housekeeping_at = now + self.config.pace.housekeeping;
         // No peer dials a process that its node has moved away from, so the process asks the peers that should.
         let probes = self.config.address.is_some() && self.net.links.take_probe(now);
         for peer in self.net.peers.numbers() {
@@ -62,7 +62,7 @@ impl<O: Environment> Host<O> {
             self.outside.sync();
         }
         // A suspended node may not have run the tick that delivers the durable events that it has recovered.
-        if !self.outside.forgets()
+        if !self.outside.is_volatile()
             && self.outside.wants_snapshot(self.node.coming_bytes())
             && self.durability.prepare_snapshot()
             && !self.is_suspended()
@@ -100,7 +100,7 @@ impl<O: Environment> Host<O> {
                 continue;
             };
             let beat =
-                Header { stable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
+                Header { durable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
             payloads.iter().flatten().for_each(|payload| link.conn.push(beat, payload));
             self.flush(number, now);
         }
@@ -158,7 +158,7 @@ impl<O: Environment> Host<O> {
         if !link.conn.blocked && (idle || stream.unacknowledged_bytes() > 0) {
             // With the durable position, peers also detect the loss of records that only clients have observed.
             let beat =
-                Header { stable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
+                Header { durable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
             link.conn.push(beat, &[]);
             self.flush(number, now);
         }
@@ -235,10 +235,10 @@ impl<O: Environment> Host<O> {
     fn has_drained(&mut self, Shutdown { since, last_output }: Shutdown, now: Duration) -> bool {
         let quiet =
             self.steps.own.is_empty() && !self.node.has_input() && now.saturating_sub(last_output) > QUIET;
-        // Other nodes that are shutting down need the arbiter to acknowledge their last records.
+        // Other nodes that are shutting down need the fencing coordinator to acknowledge their last records.
         let needed = self.speculation.as_ref().is_some_and(|speculation| {
             let waits = |peer: u32| speculation.with(peer) && self.net.links.connection(peer).is_some();
-            speculation.arbiter.decides && self.net.peers.numbers().any(waits)
+            speculation.fencing.decides && self.net.peers.numbers().any(waits)
         });
         let is_certain = self.is_certain();
         let done = self.net.is_flushed()
@@ -261,10 +261,10 @@ impl<O: Environment> Host<O> {
         self.save_incarnations(now);
         for number in self.net.links.numbers() {
             let Some(link) = self.net.links.get_mut(number) else { continue };
-            let stable = self.durability.durable();
+            let durable = self.durability.durable();
             // Peers that depend on this WAL cannot ask for its position later.
-            self.speculation.iter().for_each(|speculation| speculation.send_positions(link, stable));
-            link.conn.push(Header { stable, ..Header::side(Kind::Bye) }, &[]);
+            self.speculation.iter().for_each(|speculation| speculation.send_positions(link, durable));
+            link.conn.push(Header { durable, ..Header::side(Kind::Bye) }, &[]);
             self.flush(number, now);
         }
         true

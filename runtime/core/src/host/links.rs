@@ -29,7 +29,7 @@ pub(super) enum With {
     /// Connecting to a node.
     Dialled(u32),
     /// Connected to a node that has not accepted the handshake yet.
-    Greeted(u32),
+    HelloSent(u32),
     Node(u32),
     /// A client, by its slot in [`Clients`](super::clients::Clients).
     Client(usize),
@@ -65,7 +65,7 @@ impl<S> Link<S> {
     pub fn has_timed_out(&self, now: Duration, resumed_at: Duration) -> bool {
         let silent = now.saturating_sub(self.conn.last_heard.max(resumed_at)) > SILENT;
         match self.with {
-            With::Stranger | With::Dialled(_) | With::Greeted(_) => {
+            With::Stranger | With::Dialled(_) | With::HelloSent(_) => {
                 silent || now.saturating_sub(self.opened) > SILENT
             }
             With::Node(_) => silent,
@@ -77,7 +77,7 @@ impl<S> Link<S> {
 
     /// Records that the handshake was sent to the node that was dialled.
     pub fn handshake_sent(&mut self, peer: u32) {
-        self.with = With::Greeted(peer);
+        self.with = With::HelloSent(peer);
     }
 }
 
@@ -210,7 +210,7 @@ impl<S: Sock> Links<S> {
                 self.routes[peer as usize] =
                     Route { link: Some(link.number), dial_at: None, backoff: Duration::ZERO };
             }
-            With::Stranger | With::Dialled(_) | With::Greeted(_) => {
+            With::Stranger | With::Dialled(_) | With::HelloSent(_) => {
                 unreachable!("a handshake identifies the other end")
             }
         }
@@ -223,7 +223,7 @@ impl<S: Sock> Links<S> {
             With::Stranger => _ = self.strangers.remove(&(link.opened, link.number)),
             With::Tool => _ = self.tools.remove(&(link.opened, link.number)),
             With::Client(_) => self.clients -= 1,
-            With::Dialled(peer) | With::Greeted(peer) | With::Node(peer) => {
+            With::Dialled(peer) | With::HelloSent(peer) | With::Node(peer) => {
                 let route = &mut self.routes[peer as usize];
                 route.link.take_if(|number| *number == link.number)?;
                 if members.dials(peer) {
@@ -334,8 +334,8 @@ impl<S: Sock> Links<S> {
         self.put_back(link);
     }
 
-    /// Orders the next round's queue, and reuses the memory of the old `queue`. The connection `last`, which has had its
-    /// turn, moves to the back, and `first` to the front.
+    /// Orders the next round's queue, and reuses the memory of the old `queue`. The connection `last`, which has had
+    /// its turn, moves to the back, and `first` to the front.
     pub fn end_reading(&mut self, queue: Vec<usize>, first: Option<usize>, last: Option<usize>) {
         if let Some(at) = last.and_then(|last| self.readable.iter().position(|&number| number == last)) {
             self.readable[at..].rotate_left(1);

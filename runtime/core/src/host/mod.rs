@@ -1,7 +1,7 @@
 //! The host: all the logic of a node, and of a client, without I/O.
 //!
-//! Everything that keeps a node safe among others is decided here. [`Environment`] supplies the network, the WAL and the
-//! application, and time is an argument. The TCP runtime and the simulator are shells around the same host, so the
+//! Everything that keeps a node safe among others is decided here. [`Environment`] supplies the network, the WAL and
+//! the application, and time is an argument. The TCP runtime and the simulator are shells around the same host, so the
 //! simulator tests the code that is deployed.
 //!
 //! A [`Host::round`] reads a bounded amount of input (`receive.rs`), runs a macro-step on it (`step.rs`), and writes
@@ -115,12 +115,12 @@ impl<O: Environment> Host<O> {
         now: Duration,
     ) -> Result<Host<O>, O::Error> {
         let nodes = config.names.len() as u32;
-        let appended = outside.stable()?;
+        let appended = outside.durable()?;
         let members = Membership::new(&mut config, &*node, now);
         let speculation = config.speculates.take().map(|speculates| {
             Box::new(Speculation::new(speculates, &config, members.directory(), &*node, appended))
         });
-        let accepted = speculation.as_ref().is_none_or(|speculation| !speculation.arbiter.is_unheard());
+        let accepted = speculation.as_ref().is_none_or(|speculation| !speculation.fencing.is_unheard());
         let mut out = Outbox::default();
         out.batches.resize_with(nodes as usize, Default::default);
         Ok(Host {
@@ -159,14 +159,14 @@ impl<O: Environment> Host<O> {
         &mut self,
         now: Duration,
         clock_ms: u64,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
-        let paused = self.clock.advance(now, clock_ms, self.config.pace.look);
+        let paused = self.clock.advance(now, clock_ms, self.config.pace.housekeeping);
         if !paused.is_zero() {
             self.backpressure.resumed(now, paused);
         }
         self.counters.rounds += 1;
-        self.receive(now, look)?;
+        self.receive(now, observer)?;
         if let Some(member) = self.barrier.restarted_member() {
             return Err(Exit::Outlived { fellow: self.config.name_of(member).into() });
         }
@@ -181,7 +181,7 @@ impl<O: Environment> Host<O> {
         }
         let timed =
             self.quota.end_reading().map(|requests| (requests, self.steps.inputs, self.outside.clock()));
-        self.step(clock_ms, look)?;
+        self.step(clock_ms, observer)?;
         if let Some((requests, inputs, began)) = timed {
             let took = self.outside.clock().saturating_sub(began);
             let (writes, waiting) = (self.net.peers.dirty().len(), self.net.links.readable_len());
@@ -231,7 +231,11 @@ impl<O: Environment> Host<O> {
         if let Some(speculation) = self.speculation.as_ref().filter(|s| address.is_none() && s.with(node)) {
             return speculation.remove(node, &mut self.members, self.clock.wall_ms());
         }
-        let met = self.net.peers.last_incarnation(node, self.directory()).map_or(0, |life| life.incarnation);
+        let met = self
+            .net
+            .peers
+            .last_incarnation(node, self.directory())
+            .map_or(0, |last_known| last_known.incarnation);
         let incarnation = if node == self.config.me { self.config.incarnation } else { met };
         self.members.set(node, address, incarnation, self.clock.wall_ms());
         Ok(())
@@ -362,14 +366,15 @@ impl<O: Environment> Host<O> {
             .flat_map(|speculation| speculation.awaited(&self.durability, self.clock.now()))
     }
 
-    /// After a graceful shutdown under an arbiter: the last record, if the arbiter has acknowledged all of them.
+    /// After a graceful shutdown under a fencing coordinator: the last record, if the fencing coordinator has
+    /// acknowledged all of them.
     pub fn settled(&self) -> Option<u64> {
         self.speculation.as_ref().and_then(|speculation| speculation.settled())
     }
 
-    /// The name of the arbiter (the fencing coordinator), which may be this node.
-    pub fn arbiter(&self) -> Option<&str> {
-        Some(self.config.name_of(self.speculation.as_ref()?.arbiter.node()?))
+    /// The name of the fencing coordinator (the fencing coordinator), which may be this node.
+    pub fn fencing_coordinator(&self) -> Option<&str> {
+        Some(self.config.name_of(self.speculation.as_ref()?.fencing.node()?))
     }
 
     /// Warnings about peers that wrongly consider this node fenced, and about repeatedly fenced nodes.
@@ -384,13 +389,13 @@ impl<O: Environment> Host<O> {
 
     /// Whether this node, or an earlier incarnation, has met that one with a WAL.
     pub fn has_met(&self, NodeIndex(node): NodeIndex) -> bool {
-        self.net.peers[node].life.stable.epoch > 0
+        self.net.peers[node].last_known.durable.epoch > 0
     }
 
     /// The status of another node.
     pub fn peer(&self, NodeIndex(node): NodeIndex, now: Duration) -> PeerStatus<'_> {
         let (peer, connected) = (&self.net.peers[node], self.net.links.connection(node).is_some());
-        let arbiter = self.speculation.as_ref().map(|speculation| &speculation.arbiter);
+        let fencing = self.speculation.as_ref().map(|speculation| &speculation.fencing);
         PeerStatus {
             name: self.config.name_of(node),
             connected,
@@ -399,9 +404,9 @@ impl<O: Environment> Host<O> {
             pressed: self.backpressure.delays(node, &self.cluster(), now),
             given_up: !connected && peer.is_evicted(),
             awaited: self.waits_for().any(|other| other == node),
-            arbiter: arbiter.is_some_and(|arbiter| arbiter.other() == Some(node)),
-            cut_off: arbiter.is_some_and(|arbiter| arbiter.has_cut_off(node)),
-            stuck: arbiter.is_some_and(|arbiter| arbiter.is_stuck(node)),
+            is_fencing_coordinator: fencing.is_some_and(|fencing| fencing.other() == Some(node)),
+            cut_off: fencing.is_some_and(|fencing| fencing.has_cut_off(node)),
+            stuck: fencing.is_some_and(|fencing| fencing.is_stuck(node)),
             absent: self.members.is_absent(node),
             refusal: peer.refusal.as_deref(),
         }
@@ -425,11 +430,11 @@ pub struct PeerStatus<'a> {
     pub given_up: bool,
     /// Responses wait for the peer's WAL, under speculative durability.
     pub awaited: bool,
-    /// The peer is the arbiter.
-    pub arbiter: bool,
-    /// This node, the arbiter, has fenced the peer.
+    /// The peer is the fencing coordinator.
+    pub is_fencing_coordinator: bool,
+    /// This node, the fencing coordinator, has fenced the peer.
     pub cut_off: bool,
-    /// The peer has told this node, the arbiter, that its disk hangs.
+    /// The peer has told this node, the fencing coordinator, that its disk hangs.
     pub stuck: bool,
     /// The peer's member slot is empty.
     pub absent: bool,

@@ -37,7 +37,7 @@ pub trait Environment {
     fn diverged(&mut self) {}
 
     /// Whether the node runs without a WAL.
-    fn forgets(&self) -> bool;
+    fn is_volatile(&self) -> bool;
     /// Whether another incarnation may have taken over the storage unnoticed. Outputs that change nothing then still
     /// wait for a record, whose durability proves that none had.
     fn contested(&self) -> bool {
@@ -48,9 +48,9 @@ pub trait Environment {
     /// Starts to make all appended records durable. Storage that does so by itself needs no implementation.
     fn sync(&mut self) {}
     /// The last durable record.
-    fn stable(&mut self) -> Result<u64, Self::Error>;
+    fn durable(&mut self) -> Result<u64, Self::Error>;
     /// The bytes that are appended but not durable.
-    fn unstable_bytes(&self) -> usize;
+    fn unsynced_bytes(&self) -> usize;
     /// Whether the WAL has grown enough for a snapshot. The `coming` bytes ([`Node::coming_bytes`]) do not count,
     /// because a snapshot would write them again.
     fn wants_snapshot(&self, coming: u64) -> bool;
@@ -58,9 +58,9 @@ pub trait Environment {
     fn snapshot(&mut self, node: &dyn Node, record: u64);
 
     /// Whether the application subscribes to durable events.
-    fn listens(&self) -> bool;
+    fn has_subscriber(&self) -> bool;
     /// Delivers durable events. The application is responsible for them once this returns.
-    fn tell(&mut self, events: &Batch) -> Result<(), Self::Error>;
+    fn deliver_events(&mut self, events: &Batch) -> Result<(), Self::Error>;
 
     /// Whether traces are collected.
     fn traces(&self) -> bool {

@@ -23,7 +23,7 @@ pub(super) struct Peer {
     /// The [number](crate::session::frame::Header::hello) of that handshake.
     pub handshake: u64,
     /// The last known incarnation. This node may have met it before its own restart.
-    pub life: PeerIncarnation,
+    pub last_known: PeerIncarnation,
     /// Whether the peer was evicted.
     pub fate: Eviction,
     /// When something last arrived over a connection that has since closed, or when the peer took its member slot.
@@ -56,7 +56,8 @@ pub(super) struct Peers {
 
 impl Peers {
     pub fn new(nodes: u32, saved: BTreeMap<u32, PeerIncarnation>, now: Duration) -> Peers {
-        let peer = |peer| Peer { life: saved.get(&peer).copied().unwrap_or_default(), ..Peer::default() };
+        let peer =
+            |peer| Peer { last_known: saved.get(&peer).copied().unwrap_or_default(), ..Peer::default() };
         Peers { peers: (0..nodes).map(peer).collect(), dirty: Vec::new(), saved, save_at: now }
     }
 
@@ -76,9 +77,10 @@ impl Peers {
 
     /// The last known incarnation of a peer, unless it may have run at an address that the peer had already left.
     pub fn last_incarnation(&self, peer: u32, directory: &Directory) -> Option<PeerIncarnation> {
-        let life = self[peer].life;
-        let counts = life.seat >= directory.version(peer) || life.incarnation < directory.since(peer);
-        (life.incarnation > 0 && counts).then_some(life)
+        let last_known = self[peer].last_known;
+        let counts = last_known.slot_version >= directory.version(peer)
+            || last_known.incarnation < directory.since(peer);
+        (last_known.incarnation > 0 && counts).then_some(last_known)
     }
 
     #[inline]
@@ -126,8 +128,8 @@ impl Peers {
     ) -> Option<&BTreeMap<u32, PeerIncarnation>> {
         // Saves are frequent at first: only its first records distinguish a young WAL from an empty one.
         self.save_at = now + now.saturating_sub(resumed_at).clamp(PROGRESS_TIMEOUT, SAVE_EVERY);
-        let known = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.life));
-        let known = known.filter(|(_, life)| life.incarnation > 0).collect();
+        let known = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.last_known));
+        let known = known.filter(|(_, last_known)| last_known.incarnation > 0).collect();
         (std::mem::replace(&mut self.saved, known) != self.saved).then_some(&self.saved)
     }
 }

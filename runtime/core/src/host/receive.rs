@@ -111,7 +111,7 @@ impl<O: Environment> Host<O> {
         let Some(link) = self.net.links.get_mut(number).filter(|link| link.with() == With::Tool) else {
             return;
         };
-        frames.iter().for_each(|frame| link.conn.push(Header::side(Kind::Tell), frame));
+        frames.iter().for_each(|frame| link.conn.push(Header::side(Kind::QueryReply), frame));
         self.flush(number, now);
     }
 
@@ -133,7 +133,7 @@ impl<O: Environment> Host<O> {
             With::Client(_) | With::Tool if link.conn.unsent() > limits.batch_bytes => false,
             With::Client(_) => admits_requests,
             With::Node(_) => {
-                !self.backpressure.is_behind() || self.outside.unstable_bytes() < limits.queue_bytes
+                !self.backpressure.is_behind() || self.outside.unsynced_bytes() < limits.queue_bytes
             }
             _ => true,
         }
@@ -153,7 +153,7 @@ impl<O: Environment> Host<O> {
     pub(super) fn receive<L: HostObserver>(
         &mut self,
         now: Duration,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
         if !self.net.links.any_readable() {
             return Ok(());
@@ -166,7 +166,7 @@ impl<O: Environment> Host<O> {
                 self.net.links.skipped(link);
                 continue;
             }
-            match self.read(&mut link, now, look) {
+            match self.read(&mut link, now, observer) {
                 Ok(more) => self.net.links.was_read(link, more),
                 Err(end) => self.end(*link, end, now)?,
             }
@@ -181,12 +181,12 @@ impl<O: Environment> Host<O> {
         &mut self,
         link: &mut Link<O::Sock>,
         now: Duration,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<bool, End> {
         self.counters.reads += 1;
         let fill = link.conn.fill(self.config.limits.batch_bytes, now);
         // Frames that arrived before the connection ended still count.
-        let waits = self.frames(link, now, look)?;
+        let waits = self.frames(link, now, observer)?;
         match fill {
             Ok(Fill::Drained) => Ok(waits),
             Ok(Fill::More) => Ok(true),
@@ -204,7 +204,7 @@ impl<O: Environment> Host<O> {
 
     fn frame_limit(&self, with: With) -> usize {
         match with {
-            With::Stranger | With::Dialled(_) | With::Greeted(_) => STRANGER_BYTES,
+            With::Stranger | With::Dialled(_) | With::HelloSent(_) => STRANGER_BYTES,
             With::Node(_) => self.config.limits.frame_bytes + MAX_DEPENDENCY_HEADER,
             With::Client(slot) if self.net.clients.get(slot).is_some_and(|client| client.speculates) => {
                 self.config.limits.frame_bytes + MAX_DEPENDENCY_HEADER
@@ -218,7 +218,7 @@ impl<O: Environment> Host<O> {
         &mut self,
         link: &mut Link<O::Sock>,
         now: Duration,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<bool, End> {
         loop {
             let with = link.with();
@@ -250,16 +250,16 @@ impl<O: Environment> Host<O> {
             }
             let frame = Frame { conn: &link.conn, header, payload, used, cause };
             match (with, header.kind) {
-                (With::Stranger, Kind::Hello) | (With::Greeted(_), Kind::Welcome) => {
+                (With::Stranger, Kind::Hello) | (With::HelloSent(_), Kind::Welcome) => {
                     let payload = payload.to_vec();
                     link.conn.consume(used);
                     self.on_handshake(link, &header, &payload, now)?;
                     continue;
                 }
-                (With::Greeted(peer) | With::Node(peer), Kind::Reject) => {
+                (With::HelloSent(peer) | With::Node(peer), Kind::Reject) => {
                     self.on_reject(peer, payload, now)?
                 }
-                (With::Greeted(_) | With::Node(_), Kind::Directory) => {
+                (With::HelloSent(_) | With::Node(_), Kind::Directory) => {
                     let changes = Directory::decode(payload, self.net.peers.numbers().end);
                     self.members.learn(&changes.ok_or_else(|| End::Malformed("malformed directory".into()))?);
                 }
@@ -274,13 +274,13 @@ impl<O: Environment> Host<O> {
                 (With::Node(peer), Kind::Messages) if self.barrier.is_closed() => self.barrier.skipped(peer),
                 (With::Node(peer), kind) => {
                     self.backpressure.heard(peer, header.pressed, header.ack, now);
-                    let position = &mut self.net.peers[peer].life.stable.record;
-                    *position = header.stable.max(*position);
+                    let position = &mut self.net.peers[peer].last_known.durable.record;
+                    *position = header.durable.max(*position);
                     if kind == Kind::Messages {
-                        self.on_messages(peer, &frame, now, look)?;
+                        self.on_messages(peer, &frame, now, observer)?;
                     } else {
                         for response in self.on_peer_control(peer, &frame, now)? {
-                            link.conn.push(Header::side(Kind::Stable), &response);
+                            link.conn.push(Header::side(Kind::Durable), &response);
                             self.net.peers.mark_dirty(peer);
                         }
                     }
@@ -291,7 +291,7 @@ impl<O: Environment> Host<O> {
                     }
                 }
                 (With::Client(slot), _) => {
-                    if let Some(verdict) = self.on_client_frame(slot, &frame, now, look)? {
+                    if let Some(verdict) = self.on_client_frame(slot, &frame, now, observer)? {
                         link.conn.push(Header::side(Kind::Barrier), &verdict);
                         self.net.clients.mark_dirty(slot);
                     }
@@ -315,8 +315,9 @@ impl<O: Environment> Host<O> {
                 (with, kind) => return Err(End::Malformed(format!("unexpected {kind:?} from {with:?}"))),
             }
             link.conn.consume(used);
-            // Smaller ticks keep the disks busy while this node takes the next requests, at a tenth more CPU in wake-ups.
-            let enough = self.steps.inputs >= REQUESTS_AT_ONCE && !self.outside.forgets();
+            // Smaller ticks keep the disks busy while this node takes the next requests, at a tenth more CPU in
+            // wake-ups.
+            let enough = self.steps.inputs >= REQUESTS_AT_ONCE && !self.outside.is_volatile();
             // Rules learn that a client has given up before they get its next request.
             if matches!(with, With::Client(_)) && (enough || self.watched.any_gone()) {
                 return Ok(true);
@@ -339,13 +340,13 @@ impl<O: Environment> Host<O> {
         peer: u32,
         frame: &Frame<O::Sock>,
         now: Duration,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), End> {
         let state = &mut self.net.peers[peer];
         let mut on = Some(Points::default());
         if let Some(speculation) = &self.speculation {
             let declared = frame.conn.dependencies().map_err(|error| End::Malformed(error.to_string()))?;
-            on = speculation.dependencies(peer, state.life.incarnation, declared);
+            on = speculation.dependencies(peer, state.last_known.incarnation, declared);
             // The peer resends the frame, by which time other nodes may have reported durable records.
             if on.as_ref().is_some_and(|on| speculation.has_no_room_for(on)) {
                 return Err(End::Closed);
@@ -354,7 +355,7 @@ impl<O: Environment> Host<O> {
         let Some(payload) = frame.accept(&mut state.stream)? else { return Ok(()) };
         self.counters.frames_in += 1;
         self.counters.void += u64::from(on.is_none());
-        let messages = if on.is_some() { look.messages(peer, &payload) } else { Cow::Borrowed(&[][..]) };
+        let messages = if on.is_some() { observer.messages(peer, &payload) } else { Cow::Borrowed(&[][..]) };
         let count = match self.node.deliver(&mut Reader::within(&messages, frame.conn.own_frame())) {
             Ok(count) => count,
             Err(error) => {
@@ -365,7 +366,7 @@ impl<O: Environment> Host<O> {
         if let (1.., Some(on), Some(speculation)) = (count, on, &mut self.speculation) {
             speculation.took_messages(&messages, on);
         }
-        look.taken(peer, count);
+        observer.taken(peer, count);
         self.counters.messages_in += u64::from(count);
         self.steps.inputs += u64::from(count);
         if let (Some(cause), 1..) = (frame.cause, count) {
@@ -397,14 +398,14 @@ impl<O: Environment> Host<O> {
                 Ok(Vec::new())
             }
             (Kind::Bye, speculation) => {
-                speculation.iter_mut().for_each(|speculation| speculation.arbiter.stops(peer));
+                speculation.iter_mut().for_each(|speculation| speculation.fencing.stops(peer));
                 return Err(End::Closed);
             }
             // A speculating node sends `Stable` before any message.
-            (Kind::Stable | Kind::Report | Kind::Wait, None) => {
+            (Kind::Durable | Kind::Report | Kind::Wait, None) => {
                 return Err(End::Refused(Some(peer), Refusal::Durability));
             }
-            (Kind::Stable, Some(speculation)) => speculation
+            (Kind::Durable, Some(speculation)) => speculation
                 .on_position(peer, payload, &self.config, &self.members, &mut self.net.peers)
                 .map(|()| Vec::new()),
             (Kind::Report, Some(speculation)) => {
@@ -425,7 +426,7 @@ impl<O: Environment> Host<O> {
         slot: usize,
         frame: &Frame<O::Sock>,
         now: Duration,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<Option<Vec<u8>>, End> {
         let client = &mut self.net.clients[slot];
         match frame.header.kind {
@@ -434,7 +435,7 @@ impl<O: Environment> Host<O> {
                 client.banned = true;
                 Err(End::Malformed("a request that takes several frames".into()))
             }
-            Kind::Requests => self.on_requests(slot, frame, now, look),
+            Kind::Requests => self.on_requests(slot, frame, now, observer),
             Kind::Beat => frame.acknowledge(&mut client.stream).map(|()| None),
             Kind::Barrier => {
                 let barrier =
@@ -459,7 +460,7 @@ impl<O: Environment> Host<O> {
         slot: usize,
         frame: &Frame<O::Sock>,
         now: Duration,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<Option<Vec<u8>>, End> {
         let client = &mut self.net.clients[slot];
         let mut on = Some(Points::default());
@@ -479,7 +480,7 @@ impl<O: Environment> Host<O> {
         };
         let Some(payload) = payload else { return Ok(None) };
         let before = self.counters.requests_in;
-        match self.requests(slot, &payload, taken, frame.conn.own_frame(), &on, look) {
+        match self.requests(slot, &payload, taken, frame.conn.own_frame(), &on, observer) {
             Ok(0) => self.counters.frames_in += 1,
             Ok(left) => self.net.clients[slot].stream.pause(payload.len() - left, frame.used),
             Err(Rejected(end)) => {
@@ -505,9 +506,9 @@ impl<O: Environment> Host<O> {
         taken: usize,
         frame: Option<&Bytes>,
         on: &Points,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<usize, Rejected> {
-        let latest = if self.config.numbers_tell_time { self.clock.latest_number() } else { u64::MAX };
+        let latest = if self.config.numbers_are_timestamps { self.clock.latest_number() } else { u64::MAX };
         let client = &mut self.net.clients[slot];
         let mut input = Reader::new(payload);
         input.take(taken.max(size_of::<u64>()))?;
@@ -533,7 +534,7 @@ impl<O: Environment> Host<O> {
             if resend && client.is_duplicate(number) {
                 continue;
             }
-            look.request(tag, req, args);
+            observer.request(tag, req, args);
             let mut read = Reader::within(args, frame);
             self.node.request(tag, req, &mut read)?;
             if let Some(&gone) = self.config.gone.get(&tag) {

@@ -168,7 +168,8 @@ impl<O: Environment> Host<O> {
             self.exchange_positions(now);
         }
         self.update_backpressure(now);
-        // A write costs more than the tick, and delays later writes. So the smaller group goes first, and works meanwhile.
+        // A write costs more than the tick, and delays later writes. So the smaller group goes first, and works
+        // meanwhile.
         if self.net.clients.dirty_len() < self.net.peers.dirty().len() {
             self.write_to_clients(now);
         }
@@ -211,7 +212,7 @@ impl<O: Environment> Host<O> {
                 }
             });
         }
-        let mut durable = self.outside.stable()?;
+        let mut durable = self.outside.durable()?;
         if let Some(speculation) = &mut self.speculation {
             durable = speculation.acknowledged(durable, &mut self.net);
             speculation.end_round(self.counters.rounds, early_calls, &self.durability, &mut self.net);
@@ -249,7 +250,7 @@ impl<O: Environment> Host<O> {
                 if self.speculation.as_ref().is_some_and(|speculation| speculation.with(peer)) {
                     stream.depends_on(changed);
                 }
-                stream.stable = position;
+                stream.durable = position;
                 stream.close(pressed);
                 self.counters.frames_out += 1;
             }
@@ -278,7 +279,7 @@ impl<O: Environment> Host<O> {
     }
 
     fn update_backpressure(&mut self, now: Duration) {
-        let (before, unsynced, full) = (self.is_pressed(), self.outside.unstable_bytes(), self.is_full());
+        let (before, unsynced, full) = (self.is_pressed(), self.outside.unsynced_bytes(), self.is_full());
         let cluster = Cluster { config: &self.config, net: &self.net, members: &self.members };
         let longest = self.backpressure.update(&cluster, unsynced, full, now);
         self.counters.queued_peak = self.counters.queued_peak.max(longest as u64);
@@ -309,8 +310,8 @@ impl<O: Environment> Host<O> {
 
     /// Writes the released output of a connection that is checked out.
     pub(super) fn flush_link(&mut self, link: &mut Link<O::Sock>, now: Duration) -> io::Result<()> {
-        // Nothing may come to depend on an incarnation that the arbiter does not know and so could not fence, or on a
-        // data directory that peers may still refuse.
+        // Nothing may come to depend on an incarnation that the fencing coordinator does not know and so could not
+        // fence, or on a data directory that peers may still refuse.
         let unheard = self.speculation.as_ref().filter(|speculation| speculation.is_unheard());
         let stream = match link.with() {
             With::Node(peer) if unheard.is_some_and(|speculation| speculation.with(peer)) => None,

@@ -92,14 +92,18 @@ impl<O: Environment> Host<O> {
     }
 
     /// Runs a macro-step on the inputs that have arrived and the timers that are due.
-    pub(super) fn step<L: HostObserver>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
+    pub(super) fn step<L: HostObserver>(
+        &mut self,
+        now_ms: u64,
+        observer: &mut L,
+    ) -> Result<(), Exit<O::Error>> {
         if self.speculation.is_some() {
-            self.handle_losses(look)?;
+            self.handle_losses(observer)?;
         }
         if self.is_suspended() {
             return Ok(());
         }
-        match self.work(now_ms, look) {
+        match self.work(now_ms, observer) {
             Err(Exit::Broken(broken)) => self.suspect(broken),
             other => other,
         }
@@ -111,26 +115,26 @@ impl<O: Environment> Host<O> {
         self.shutdown.is_some() || self.backpressure.is_behind() && self.is_full()
     }
 
-    fn work<L: HostObserver>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
+    fn work<L: HostObserver>(&mut self, now_ms: u64, observer: &mut L) -> Result<(), Exit<O::Error>> {
         // Before timers fire, since those inputs may have cancelled them in time.
         if self.speculation.as_ref().is_some_and(|speculation| !speculation.journal.retaken.is_empty()) {
-            self.redeliver(now_ms, look)?;
+            self.redeliver(now_ms, observer)?;
         }
         if let Some(traced) = self.tracer.take_pending() {
-            return self.traced_step(traced, now_ms, look);
+            return self.traced_step(traced, now_ms, observer);
         }
         let mut rows = Vec::new();
         let fired =
-            if self.holds_timers() { 0 } else { look.fire(&mut *self.node, now_ms, &mut rows) as u64 };
+            if self.holds_timers() { 0 } else { observer.fire(&mut *self.node, now_ms, &mut rows) as u64 };
         if let (1.., Some(speculation)) = (fired, &mut self.speculation) {
             speculation.journal.fired(now_ms, rows);
         }
         self.counters.timers_fired += fired;
         self.steps.inputs += fired;
-        self.macro_steps(now_ms, look)?;
+        self.macro_steps(now_ms, observer)?;
         if self.watched.any_gone() {
-            self.deliver_gone(look);
-            self.macro_steps(now_ms, look)?;
+            self.deliver_gone(observer);
+            self.macro_steps(now_ms, observer)?;
         }
         Ok(())
     }
@@ -139,10 +143,10 @@ impl<O: Environment> Host<O> {
     pub(super) fn macro_steps<L: HostObserver>(
         &mut self,
         now_ms: u64,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
         self.out.shared = (!L::READS_BATCHES).then(Vec::new);
-        self.out.discards_events = !L::READS_BATCHES && !self.outside.listens();
+        self.out.discards_events = !L::READS_BATCHES && !self.outside.has_subscriber();
         self.steps.head.clear();
         if let Some(cause) = self.tracer.cause() {
             self.steps.head.extend(cause.bytes());
@@ -152,9 +156,9 @@ impl<O: Environment> Host<O> {
         }
         for _ in 0..SELF_STEPS {
             if !self.steps.own.is_empty() {
-                let messages = look.messages(self.config.me, &self.steps.own);
+                let messages = observer.messages(self.config.me, &self.steps.own);
                 let count = self.node.deliver(&mut Reader::new(&messages));
-                look.taken(self.config.me, count.expect("a node understands its own messages"));
+                observer.taken(self.config.me, count.expect("a node understands its own messages"));
                 self.steps.inputs += std::mem::take(&mut self.steps.own_count);
                 self.steps.own.clear();
                 if let Some(speculation) = &mut self.speculation {
@@ -166,8 +170,8 @@ impl<O: Environment> Host<O> {
             }
             self.counters.batch(std::mem::take(&mut self.steps.inputs));
             self.counters.steps += 1;
-            self.ticks(now_ms, look)?;
-            look.stepped(&*self.node);
+            self.ticks(now_ms, observer)?;
+            observer.stepped(&*self.node);
             if self.steps.own.is_empty() || self.has_long_responses() {
                 return Ok(());
             }
@@ -177,14 +181,14 @@ impl<O: Environment> Host<O> {
 
     /// Runs the ticks of one macro-step.
     #[inline(always)]
-    fn ticks<L: HostObserver>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Broken> {
+    fn ticks<L: HostObserver>(&mut self, now_ms: u64, observer: &mut L) -> Result<(), Broken> {
         let mut ticks = 0;
         loop {
-            self.steps.seed = look.seed().unwrap_or(self.steps.seed.wrapping_add(0x9e37_79b9_7f4a_7c15));
+            self.steps.seed = observer.seed().unwrap_or(self.steps.seed.wrapping_add(0x9e37_79b9_7f4a_7c15));
             let args = TickArgs { now_ms, seed: self.steps.seed };
-            look.before(&*self.node);
+            observer.before(&*self.node);
             let result = self.tick(&args);
-            look.after(&args, &result, &mut self.out, &*self.node);
+            observer.after(&args, &result, &mut self.out, &*self.node);
             result?;
             if let Some(speculation) = &mut self.speculation {
                 speculation.journal.tick(args, &self.out);
@@ -214,12 +218,12 @@ impl<O: Environment> Host<O> {
         &mut self,
         (parent, input): (Cause, Input),
         now_ms: u64,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
         let cause = self.tracer.begin(parent, self.config.boot, self.counters.steps);
         self.node.fired();
         let (began, replies) = (self.outside.clock(), self.counters.replies_out);
-        let result = self.macro_steps(now_ms, look);
+        let result = self.macro_steps(now_ms, observer);
         let (rules, answers) = (self.node.fired(), self.counters.replies_out - replies);
         self.tracer.end(Span {
             cause,
@@ -235,14 +239,14 @@ impl<O: Environment> Host<O> {
 
     /// Puts the events `gone` into the node's inbox. The node has processed all earlier input.
     #[cold]
-    fn deliver_gone<L: HostObserver>(&mut self, look: &mut L) {
+    fn deliver_gone<L: HostObserver>(&mut self, observer: &mut L) {
         for (message, on) in self.watched.take_gone() {
             let on = match &self.speculation {
                 Some(speculation) => speculation.dependencies(self.config.me, 0, (0, on)),
                 None => Some(on),
             };
             let Some(on) = on else { continue };
-            look.gone(&message);
+            observer.gone(&message);
             self.deliver(&message, on).expect("the message holds what the node has decoded as a request");
         }
     }

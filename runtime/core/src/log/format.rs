@@ -21,8 +21,8 @@ pub struct Identity {
     pub protocol: String,
     /// The node's name in the deployment, such as `acceptor.1`.
     pub node: String,
-    /// The durable relations of its role ([`Catalog::encode`](super::Catalog::encode)); they may change from one start to
-    /// the next.
+    /// The durable relations of its role ([`Catalog::encode`](super::Catalog::encode)); they may change from one start
+    /// to the next.
     pub catalog: Vec<u8>,
 }
 
@@ -65,18 +65,18 @@ impl Batch {
     pub(super) fn new(nonce: u64, next: u64) -> Batch {
         Batch { bytes: Vec::new(), next, records: 0, nonce }
     }
-    /// Appends a tick's record and returns its number. `stable` is the last record known to be durable. Leaves `body`
+    /// Appends a tick's record and returns its number. `durable` is the last record known to be durable. Leaves `body`
     /// empty, so that a long body can be moved instead of copied.
-    pub fn push(&mut self, tick: u64, body: &mut Vec<u8>, stable: u64) -> u64 {
+    pub fn push(&mut self, tick: u64, body: &mut Vec<u8>, durable: u64) -> u64 {
         let index = self.next;
-        self.bytes.extend_from_slice(&record_header(self.nonce, Kind::Tick, index, tick, body, stable));
+        self.bytes.extend_from_slice(&record_header(self.nonce, Kind::Tick, index, tick, body, durable));
         hand_over(body, &mut self.bytes);
         self.next += 1;
         self.records += 1;
         index
     }
-    pub(super) fn put(&mut self, kind: Kind, tick: u64, body: &[u8], stable: u64) {
-        self.bytes.extend_from_slice(&record_header(self.nonce, kind, self.next, tick, body, stable));
+    pub(super) fn put(&mut self, kind: Kind, tick: u64, body: &[u8], durable: u64) {
+        self.bytes.extend_from_slice(&record_header(self.nonce, kind, self.next, tick, body, durable));
         self.bytes.extend_from_slice(body);
     }
     /// The number that the next record gets.
@@ -112,10 +112,10 @@ impl Batch {
 
 /// Half of the nonce is added to the kind in the first word, and half seeds the checksum. Forging a record without the
 /// nonce therefore requires guessing 62 bits.
-fn record_header(nonce: u64, kind: Kind, index: u64, tick: u64, body: &[u8], stable: u64) -> [u8; RECORD] {
-    assert!(stable < index, "what is not written cannot be stable");
+fn record_header(nonce: u64, kind: Kind, index: u64, tick: u64, body: &[u8], durable: u64) -> [u8; RECORD] {
+    assert!(durable < index, "what is not written cannot be stable");
     let len = u32::try_from(body.len()).expect("a tick's durable changes are less than 4 GB");
-    let behind = u32::try_from(index - stable).unwrap_or(u32::MAX);
+    let behind = u32::try_from(index - durable).unwrap_or(u32::MAX);
     let mut head = [0; RECORD];
     head[0..4].copy_from_slice(&(nonce as u32).wrapping_add(kind as u32).to_le_bytes());
     head[4..8].copy_from_slice(&len.to_le_bytes());
@@ -142,7 +142,7 @@ pub(super) struct Record<'a> {
     pub index: u64,
     pub tick: u64,
     /// The last record that was durable when this one was written.
-    pub stable: u64,
+    pub durable: u64,
     pub body: &'a [u8],
 }
 
@@ -165,8 +165,8 @@ pub(super) fn record(nonce: u64, bytes: &[u8]) -> Option<Record<'_>> {
         return None;
     }
     let index = u64_at(head, 16);
-    let stable = index.saturating_sub(u64::from(u32_at(head, 12)));
-    Some(Record { kind, index, tick: u64_at(head, 24), stable, body })
+    let durable = index.saturating_sub(u64::from(u32_at(head, 12)));
+    Some(Record { kind, index, tick: u64_at(head, 24), durable, body })
 }
 
 /// Whether `bytes` starts with the header of record `index`, valid or not.
@@ -266,7 +266,7 @@ pub(super) fn snapshot(identity: &Identity, mut file: SnapshotChunks, last: u64)
 
 /// The contents of the `node` file other than the owner.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Life {
+pub(super) struct NodeFile {
     /// The number of starts so far.
     pub incarnation: u64,
     /// The first record of the newest segment that must exist, or 0 if there is none.
@@ -278,18 +278,18 @@ pub(super) struct Life {
 }
 
 /// Encodes the `node` file.
-pub(super) fn node_file(identity: &Identity, life: &Life) -> Vec<u8> {
+pub(super) fn node_file(identity: &Identity, node_file: &NodeFile) -> Vec<u8> {
     let mut out = b"anabnode".to_vec();
     out.extend_from_slice(&VERSION.to_le_bytes());
-    put_varint(life.incarnation, &mut out);
-    put_varint(life.segment, &mut out);
-    put_varint(life.replaced.into(), &mut out);
+    put_varint(node_file.incarnation, &mut out);
+    put_varint(node_file.segment, &mut out);
+    put_varint(node_file.replaced.into(), &mut out);
     for name in [&identity.deployment, &identity.protocol, &identity.node] {
         put_varint(name.len() as u64, &mut out);
         out.extend_from_slice(name.as_bytes());
     }
     // The ends come last because they are optional: a file without them is valid.
-    for (upto, record) in &life.ends {
+    for (upto, record) in &node_file.ends {
         put_varint(*upto, &mut out);
         put_varint(*record, &mut out);
     }
@@ -298,7 +298,7 @@ pub(super) fn node_file(identity: &Identity, life: &Life) -> Vec<u8> {
 }
 
 /// Decodes the `node` file: the owner, and the state of its last incarnation.
-pub(super) fn read_node_file(bytes: &[u8]) -> Result<(Identity, Life), OpenError> {
+pub(super) fn read_node_file(bytes: &[u8]) -> Result<(Identity, NodeFile), OpenError> {
     let corrupt = |what| OpenError::Corrupt { file: "node".into(), offset: 0, what };
     let (rest, sum) = bytes.split_last_chunk::<4>().ok_or_else(|| corrupt("it is too short"))?;
     let fields = rest.strip_prefix(b"anabnode").ok_or_else(|| corrupt("it is not a node's file"))?;
@@ -317,7 +317,7 @@ pub(super) fn read_node_file(bytes: &[u8]) -> Result<(Identity, Life), OpenError
     node_fields(&mut Reader::new(fields)).map_err(|_| corrupt("it is too short"))
 }
 
-fn node_fields(input: &mut Reader<'_>) -> Result<(Identity, Life), WireError> {
+fn node_fields(input: &mut Reader<'_>) -> Result<(Identity, NodeFile), WireError> {
     let (incarnation, segment, replaced) = (input.varint()?, input.varint()?, input.varint()? != 0);
     let mut name = || -> Result<String, WireError> {
         let len = input.length()?;
@@ -328,7 +328,7 @@ fn node_fields(input: &mut Reader<'_>) -> Result<(Identity, Life), WireError> {
     while !input.is_empty() {
         ends.push((input.varint()?, input.varint()?));
     }
-    Ok((identity, Life { incarnation, segment, replaced, ends }))
+    Ok((identity, NodeFile { incarnation, segment, replaced, ends }))
 }
 
 fn crc(salt: u32, bytes: &[u8]) -> u32 {

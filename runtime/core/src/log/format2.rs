@@ -16,7 +16,7 @@
 //! No release starts a node on a marker. [`read`] returns the same contents in the first three stages, so running the
 //! migration again completes it. No format 2 snapshot or segment is modified or removed.
 
-use super::format::{self, Kind, Life, Sum, number, segment_name, snapshot_name};
+use super::format::{self, Kind, NodeFile, Sum, number, segment_name, snapshot_name};
 use super::write::write_node_file;
 use super::{Batch, Identity, OpenError, is_new};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
@@ -46,7 +46,7 @@ pub struct Owner {
     /// The fingerprint of its protocol.
     pub fingerprint: u64,
     /// Its role, instance and partition.
-    pub seat: NodePosition,
+    pub position: NodePosition,
 }
 
 /// The durable state of a node.
@@ -197,8 +197,8 @@ pub fn install<D: Disk>(disk: &mut D, identity: &Identity, contents: &Contents) 
     let header = format::segment_header(identity, nonce, contents.incarnation, 1);
     write_file(disk, &segment_name(1), &[&header, batch.bytes()])?;
     disk.sync_dir()?;
-    let life = Life { incarnation: contents.incarnation, segment: 1, ..Life::default() };
-    Ok(write_node_file(disk, identity, &life)?)
+    let node_file = NodeFile { incarnation: contents.incarnation, segment: 1, ..NodeFile::default() };
+    Ok(write_node_file(disk, identity, &node_file)?)
 }
 
 fn backup_name(name: &str) -> String {
@@ -260,19 +260,19 @@ fn corrupt(file: &str, offset: usize, what: &'static str) -> OpenError {
 fn parse_node_file(bytes: &[u8]) -> Option<(Owner, u64, u64)> {
     let (fields, checksum) = bytes.split_last_chunk::<4>()?;
     let protocol = String::from_utf8_lossy(fields.get(NODE_HEADER..)?).into_owned();
-    let seat = NodePosition {
+    let position = NodePosition {
         role: u16_at(fields, 20),
         instance: u32_at(fields, 22),
         partition: u32_at(fields, 26),
     };
-    let owner = Owner { protocol, fingerprint: u64_at(fields, 12), seat };
+    let owner = Owner { protocol, fingerprint: u64_at(fields, 12), position };
     let valid = fields.starts_with(NODE_PREFIX) && crc(0, &[fields]) == u32::from_le_bytes(*checksum);
     valid.then_some((owner, u64_at(fields, 30), u64_at(fields, 38)))
 }
 
 /// The initial value of all checksums in the snapshots and segments of a node.
 fn salt(owner: &Owner) -> u32 {
-    let NodePosition { role, instance, partition } = owner.seat;
+    let NodePosition { role, instance, partition } = owner.position;
     let mut fields = owner.fingerprint.to_le_bytes().to_vec();
     fields.extend(role.to_le_bytes());
     fields.extend(instance.to_le_bytes());

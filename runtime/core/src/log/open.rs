@@ -2,7 +2,7 @@
 //!
 //! Everything is read and validated before anything is changed, so a failed recovery preserves the evidence.
 
-use super::format::{self, Kind, Life, SEGMENT, any_record, number, record, segment_name, snapshot_name};
+use super::format::{self, Kind, NodeFile, SEGMENT, any_record, number, record, segment_name, snapshot_name};
 use super::write::write_node_file;
 use super::{Identity, Log, LogOptions, OpenError, SnapshotChunks};
 use crate::disk::{Disk, DiskError};
@@ -26,7 +26,8 @@ pub struct Recovered {
     pub tick: u64,
     /// The torn tail that was truncated, if any.
     pub cut: Option<TornTail>,
-    /// Where earlier incarnations ended, the last one included ([`WalStatus::ends`](crate::session::points::WalStatus::ends)).
+    /// Where earlier incarnations ended, the last one included
+    /// ([`WalStatus::ends`](crate::session::points::WalStatus::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 
@@ -47,7 +48,7 @@ struct Found {
     /// The number that the next record gets.
     next: u64,
     /// The last record that is known to be durable.
-    stable: u64,
+    durable: u64,
     /// The files that the snapshot makes obsolete.
     remove: Vec<String>,
 }
@@ -68,35 +69,37 @@ pub fn claim<D: Disk>(
     replaced: bool,
 ) -> Result<(), DiskError> {
     let ends = if replaced || incarnation > 0 { vec![(incarnation, ALL_RECORDS)] } else { Vec::new() };
-    write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends })
+    write_node_file(disk, identity, &NodeFile { incarnation, segment: 0, replaced, ends })
 }
 
 /// Fails if the data directory belongs to another node.
 pub fn check_owner<D: Disk>(disk: &mut D, identity: &Identity) -> Result<(), OpenError> {
-    match life_of(disk, identity) {
+    match read_node_file(disk, identity) {
         Err(foreign @ OpenError::Foreign { .. }) => Err(foreign),
         _ => Ok(()),
     }
 }
 
-fn life_of<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Life, OpenError> {
-    let (found, life) = format::read_node_file(&disk.read("node")?)?;
+fn read_node_file<D: Disk>(disk: &mut D, identity: &Identity) -> Result<NodeFile, OpenError> {
+    let (found, node_file) = format::read_node_file(&disk.read("node")?)?;
     if !found.is(identity) {
         return Err(OpenError::Foreign { found: found.into(), expected: identity.clone().into() });
     }
-    Ok(life)
+    Ok(node_file)
 }
 
 /// Whether the directory's last incarnation recorded the end of its own WAL ([`Log::settle`]).
 pub fn is_settled<D: Disk>(disk: &mut D) -> bool {
     let node = disk.read("node").ok().and_then(|bytes| format::read_node_file(&bytes).ok());
-    node.is_some_and(|(_, life)| life.ends.last().is_some_and(|(upto, _)| *upto == life.incarnation))
+    node.is_some_and(|(_, node_file)| {
+        node_file.ends.last().is_some_and(|(upto, _)| *upto == node_file.incarnation)
+    })
 }
 
 /// The last incarnation of a data directory, or 0 if it cannot be read.
 pub fn incarnation<D: Disk>(disk: &mut D) -> u64 {
     let node = disk.read("node").ok().and_then(|bytes| format::read_node_file(&bytes).ok());
-    node.map_or(0, |(_, life)| life.incarnation)
+    node.map_or(0, |(_, node_file)| node_file.incarnation)
 }
 
 /// The owner of a data directory, without its catalog.
@@ -127,7 +130,7 @@ impl<D: Disk> Log<D> {
         options: LogOptions,
         least: u64,
     ) -> Result<(Recovered, Log<D>), OpenError> {
-        let Found { mut recovered, replaces, next, stable, remove } = validate(&mut disk, identity)?;
+        let Found { mut recovered, replaces, next, durable, remove } = validate(&mut disk, identity)?;
         recovered.incarnation = recovered.incarnation.max(least);
         if recovered.incarnation > 1 {
             // This end becomes durable together with the new incarnation, and so before any peer hears of it.
@@ -142,18 +145,18 @@ impl<D: Disk> Log<D> {
         }
         // Records not known to be durable may have come from the page cache, which treats them as written after a
         // failed fsync. Rewrite them at the start of the new segment.
-        let unproven = recovered.records.len() - (next - 1 - stable) as usize;
-        let mut log = Log::start(disk, identity, &recovered, replaces, stable + 1, options);
+        let unproven = recovered.records.len() - (next - 1 - durable) as usize;
+        let mut log = Log::start(disk, identity, &recovered, replaces, durable + 1, options);
         let mut opening = log.batch();
         let mut by = None;
         for (at, (tick, body)) in recovered.records.iter().enumerate().skip(unproven) {
             let catalog = recovered.catalogs.iter().rev().find(|(from, _)| *from <= at);
             let catalog = catalog.map(|(_, catalog)| catalog.as_slice());
             if by != catalog {
-                opening.put(Kind::Catalog, 0, catalog.unwrap_or_default(), stable);
+                opening.put(Kind::Catalog, 0, catalog.unwrap_or_default(), durable);
                 by = catalog;
             }
-            opening.push(*tick, &mut body.clone(), stable);
+            opening.push(*tick, &mut body.clone(), durable);
         }
         log.rotate(opening)?;
         // Only now is the snapshot that covers these files certain to survive a crash.
@@ -166,18 +169,18 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
     let names = disk.list()?;
     let mut segments: Vec<u64> = names.iter().filter_map(|name| number(name, ".log")).collect();
     let mut snapshots: Vec<u64> = names.iter().filter_map(|name| number(name, ".snap")).collect();
-    let life = if names.iter().any(|name| name == "node") {
-        life_of(disk, identity)?
+    let node_file = if names.iter().any(|name| name == "node") {
+        read_node_file(disk, identity)?
     } else if segments.is_empty() && snapshots.is_empty() {
-        Life::default()
+        NodeFile::default()
     } else {
         let what = "it is missing, but there are WAL files";
         return Err(OpenError::Corrupt { file: "node".into(), offset: 0, what });
     };
 
-    if segments.last().copied().unwrap_or(0) < life.segment {
+    if segments.last().copied().unwrap_or(0) < node_file.segment {
         let what = "the segment is missing";
-        return Err(OpenError::Corrupt { file: segment_name(life.segment), offset: 0, what });
+        return Err(OpenError::Corrupt { file: segment_name(node_file.segment), offset: 0, what });
     }
     let base = snapshots.pop();
     let mut remove: Vec<String> = snapshots.into_iter().map(snapshot_name).collect();
@@ -205,7 +208,7 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
     }
 
     let mut records = Vec::new();
-    let (mut stable, mut cut) = (base, None);
+    let (mut durable, mut cut) = (base, None);
     for (i, &first) in segments.iter().enumerate() {
         let file = segment_name(first);
         let end = segments.get(i + 1).copied();
@@ -216,13 +219,13 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
             return Err(corrupt(0, "the segment's header is damaged"));
         };
         // A segment is started only when all earlier records are durable.
-        stable = stable.max(first - 1);
+        durable = durable.max(first - 1);
         let mut at = SEGMENT;
         // A segment ends where the next one begins, even if it contains more records.
         while end != Some(next)
             && let Some(found) = record(nonce, &bytes[at..]).filter(|found| found.index == next)
         {
-            stable = stable.max(found.stable);
+            durable = durable.max(found.durable);
             at += format::RECORD + found.body.len();
             match found.kind {
                 Kind::Mark => continue,
@@ -250,11 +253,11 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
         // After its last record, the last segment may contain an unsynced mark, zeros, and records from before it was
         // recycled.
         let mut torn = format::begins(nonce, &bytes[at..], next);
-        let called_stable = |later: &format::Record<'_>| {
+        let claims_durable = |later: &format::Record<'_>| {
             torn |= later.index > next;
-            later.index > next && later.stable >= next
+            later.index > next && later.durable >= next
         };
-        if any_record(nonce, &bytes[at..], called_stable) {
+        if any_record(nonce, &bytes[at..], claims_durable) {
             return Err(corrupt(at, "a record is damaged, and a later record shows that it was durable"));
         }
         if torn {
@@ -262,9 +265,9 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
         }
     }
     // Recomputed at each start, because the records in which the node reacted to the loss may be rolled back later.
-    let replaced = life.replaced && snapshot.is_none() && super::rebuild::change_nothing(&records);
-    let incarnation = life.incarnation + 1;
-    let ends = life.ends;
+    let replaced = node_file.replaced && snapshot.is_none() && super::rebuild::change_nothing(&records);
+    let incarnation = node_file.incarnation + 1;
+    let ends = node_file.ends;
     let recovered = Recovered { incarnation, replaced, snapshot, records, catalogs, tick, cut, ends };
-    Ok(Found { recovered, replaces: life.replaced, next, stable, remove })
+    Ok(Found { recovered, replaces: node_file.replaced, next, durable, remove })
 }

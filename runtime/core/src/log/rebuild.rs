@@ -30,7 +30,8 @@ pub enum Note {
     /// note is valid even in a rolled-back record.
     ///
     /// - For another node, it gives the last surviving WAL record of each of that node's earlier incarnations.
-    /// - For this node, it gives the last record that the fencing coordinator (the arbiter) has acknowledged.
+    /// - For this node, it gives the last record that the fencing coordinator (the fencing coordinator) has
+    ///   acknowledged.
     Ends(String, Vec<u8>),
 }
 
@@ -49,10 +50,10 @@ pub fn push_note(record: &mut Vec<u8>, note: &Note) {
             bytes.push(2);
             put_varint(*count, &mut bytes);
         }
-        Note::Ends(name, said) => {
+        Note::Ends(name, statement) => {
             bytes.push(4);
             name.encode(&mut bytes);
-            bytes.extend_from_slice(said);
+            bytes.extend_from_slice(statement);
         }
     }
     record.extend_from_slice(&NOTE.to_le_bytes());
@@ -85,7 +86,7 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
 pub(super) struct Parts {
     pub ticks: Vec<Range<usize>>,
     on: Points,
-    void: bool,
+    rolled_back: bool,
 }
 
 /// The contents of the [`Note::Ends`] notes, in order.
@@ -103,11 +104,11 @@ pub(super) fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), W
                     parts.ticks.push(end - changes.len()..end);
                 }
                 Part::Note(Note::On(points)) => parts.on = points,
-                Part::Note(Note::Ends(name, said)) => ends.push((name, said)),
+                Part::Note(Note::Ends(name, statement)) => ends.push((name, statement)),
                 Part::Note(Note::Void(count)) => {
                     let first = all.len().saturating_sub(count as usize);
-                    let void = || Parts { void: true, ..Parts::default() };
-                    all[first..].iter_mut().for_each(|parts| *parts = void());
+                    let rolled_back = || Parts { rolled_back: true, ..Parts::default() };
+                    all[first..].iter_mut().for_each(|parts| *parts = rolled_back());
                 }
             }
         }
@@ -119,7 +120,7 @@ pub(super) fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), W
 /// The length of the committed prefix. A record without dependencies commits all earlier ones, because a dependency is
 /// dropped only once it is durable.
 pub(super) fn certain(records: &[Parts]) -> usize {
-    records.iter().rposition(|parts| parts.on.is_empty() && !parts.void).map_or(0, |last| last + 1)
+    records.iter().rposition(|parts| parts.on.is_empty() && !parts.rolled_back).map_or(0, |last| last + 1)
 }
 
 /// Whether these records contain only notes and rolled-back changes.

@@ -24,12 +24,12 @@ impl Snapshot {
     pub(super) fn new<D: Disk>(log: &Log<D>, last: u64, tick: u64) -> Snapshot {
         let segments = log.previous.iter().map(|(first, _)| *first).chain([log.first()]);
         let first = segments.filter(|first| *first <= last + 1).max().unwrap_or(0);
-        let wanted = if log.options.reserve_bytes > 0 { SPARES - log.spares.len() } else { 0 };
+        let missing = if log.options.reserve_bytes > 0 { SPARES - log.spares.len() } else { 0 };
         let covered = log.previous.iter().filter(|(other, _)| *other < first);
         // Do not recycle oversized segments, such as one that held a state machine snapshot.
         let covered = covered
             .filter(|(_, length)| *length <= 2 * log.options.segment_bytes + log.options.reserve_bytes);
-        let spares = covered.take(wanted).copied().collect();
+        let spares = covered.take(missing).copied().collect();
         Snapshot { identity: log.identity.clone(), last, tick, first, spares }
     }
 

@@ -1,6 +1,6 @@
 //! Writes to an open WAL: group commit and segment rotation.
 
-use super::format::{self, Kind, Life, segment_name};
+use super::format::{self, Kind, NodeFile, segment_name};
 use super::{Batch, Identity, LogError, Recovered, Snapshot};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
 use crate::session::points::{ALL_RECORDS, push_end};
@@ -39,7 +39,7 @@ pub struct Log<D> {
     disk: D,
     pub(super) identity: Identity,
     pub(super) options: LogOptions,
-    life: Life,
+    node_file: NodeFile,
     nonce: u64,
     segment: String,
     first: u64,
@@ -61,10 +61,10 @@ pub struct Log<D> {
 pub(super) fn write_node_file<D: Disk>(
     disk: &mut D,
     identity: &Identity,
-    life: &Life,
+    node_file: &NodeFile,
 ) -> Result<(), DiskError> {
     disk.create("node.tmp")?;
-    disk.write("node.tmp", 0, &format::node_file(identity, life))?;
+    disk.write("node.tmp", 0, &format::node_file(identity, node_file))?;
     disk.sync("node.tmp")?;
     disk.rename("node.tmp", "node")?;
     disk.sync_dir()
@@ -85,7 +85,7 @@ impl<D: Disk> Log<D> {
             disk,
             identity: identity.clone(),
             options,
-            life: Life {
+            node_file: NodeFile {
                 incarnation: recovered.incarnation,
                 segment: 0,
                 replaced,
@@ -109,7 +109,7 @@ impl<D: Disk> Log<D> {
         Batch::new(self.nonce, self.next)
     }
     /// The last durable record. All committed batches are durable.
-    pub fn stable(&self) -> u64 {
+    pub fn durable(&self) -> u64 {
         self.next - 1
     }
     /// Bytes of records since the last snapshot or start.
@@ -129,11 +129,11 @@ impl<D: Disk> Log<D> {
     /// and all earlier ones are complete.
     pub(super) fn rotate(&mut self, mut opening: Batch) -> Result<(), DiskError> {
         let (first, next) = (opening.next() - opening.records(), opening.next());
-        let stable = first - 1;
-        opening.put(Kind::Catalog, 0, &self.identity.catalog, stable);
+        let durable = first - 1;
+        opening.put(Kind::Catalog, 0, &self.identity.catalog, durable);
         opening.put(Kind::Mark, 0, &[], next - 1);
         let mut bytes =
-            format::segment_header(&self.identity, self.nonce, self.life.incarnation, first).to_vec();
+            format::segment_header(&self.identity, self.nonce, self.node_file.incarnation, first).to_vec();
         bytes.extend_from_slice(opening.bytes());
         let (file, length) = match self.spares.pop() {
             Some((first, length)) => (format::spare_name(first), length),
@@ -148,8 +148,8 @@ impl<D: Disk> Log<D> {
         self.disk.rename(&file, &name)?;
         self.disk.sync_dir()?;
         // From here on, recovery detects the loss of this segment.
-        self.life.segment = first;
-        write_node_file(&mut self.disk, &self.identity, &self.life)?;
+        self.node_file.segment = first;
+        write_node_file(&mut self.disk, &self.identity, &self.node_file)?;
         if self.first > 0 {
             self.previous.push((self.first, self.reserved));
         }
@@ -167,7 +167,7 @@ impl<D: Disk> Log<D> {
     /// Group commit: writes and fsyncs a batch of any number of ticks. Returns the last durable record.
     pub fn commit(&mut self, batch: &Batch) -> Result<u64, LogError> {
         self.guard(|log| log.write(batch))?;
-        Ok(self.stable())
+        Ok(self.durable())
     }
 
     fn write(&mut self, batch: &Batch) -> Result<(), DiskError> {
@@ -239,7 +239,7 @@ impl<D: Disk> Log<D> {
 
     /// Saves `image` as the state after all records so far, and discards those records.
     pub fn snapshot(&mut self, tick: u64, image: &[u8]) -> Result<(), LogError> {
-        self.snapshot_at(self.stable(), tick, image)
+        self.snapshot_at(self.durable(), tick, image)
     }
 
     /// Like [`Log::snapshot`], for the state after record `last`. Later records are kept.
@@ -253,7 +253,7 @@ impl<D: Disk> Log<D> {
     /// Starts a snapshot of the state after the durable record `last`. [`Snapshot::write`] does the work in the
     /// background.
     pub fn begin_snapshot(&mut self, last: u64, tick: u64) -> Snapshot {
-        assert!(last <= self.stable(), "an image holds what is stable");
+        assert!(last <= self.durable(), "an image holds what is stable");
         self.since_snapshot = 0;
         Snapshot::new(self, last, tick)
     }
@@ -277,9 +277,9 @@ impl<D: Disk> Log<D> {
                 log.truncate(stays)?;
             }
             // Update the ends last, because ends that match the peers' mean that nothing is left to discard.
-            let own = log.life.ends.iter_mut().filter(|(_, record)| *record != ALL_RECORDS);
+            let own = log.node_file.ends.iter_mut().filter(|(_, record)| *record != ALL_RECORDS);
             own.for_each(|(_, record)| *record = last.min(*record));
-            write_node_file(&mut log.disk, &log.identity, &log.life)
+            write_node_file(&mut log.disk, &log.identity, &log.node_file)
         })
     }
 
@@ -287,8 +287,8 @@ impl<D: Disk> Log<D> {
         let names = self.disk.list()?;
         let mut later: Vec<u64> = names.iter().filter_map(|name| format::number(name, ".log")).collect();
         let stay = later.iter().position(|&first| first > last).unwrap_or(later.len());
-        self.life.segment = later[..stay].last().copied().unwrap_or(0);
-        write_node_file(&mut self.disk, &self.identity, &self.life)?;
+        self.node_file.segment = later[..stay].last().copied().unwrap_or(0);
+        write_node_file(&mut self.disk, &self.identity, &self.node_file)?;
         // Remove the newest segment first, and make each removal durable, because recovery rejects a gap between
         // segments.
         for first in later.drain(stay..).rev() {
@@ -300,12 +300,12 @@ impl<D: Disk> Log<D> {
         self.rotate(self.batch())
     }
 
-    /// Records that this incarnation ends at `last`, which the arbiter has acknowledged, and after which no record
-    /// matters. No fencing decision can then remove any of its records.
+    /// Records that this incarnation ends at `last`, which the fencing coordinator has acknowledged, and after which no
+    /// record matters. No fencing decision can then remove any of its records.
     pub fn settle(&mut self, last: u64) -> Result<(), LogError> {
         self.guard(|log| {
-            push_end(&mut log.life.ends, log.life.incarnation, last);
-            write_node_file(&mut log.disk, &log.identity, &log.life)
+            push_end(&mut log.node_file.ends, log.node_file.incarnation, last);
+            write_node_file(&mut log.disk, &log.identity, &log.node_file)
         })
     }
 

@@ -1,4 +1,4 @@
-//! The membership directory: which member slots (*seats*) have a node, and at which address.
+//! The membership directory: which member slots have a node, and at which address.
 //!
 //! The layout fixes the numbers of the slots. At run time a node may join an empty slot, leave, or move to another
 //! machine. Each slot has a version, and the newest entry wins. So nodes that have received the same changes agree,
@@ -26,7 +26,8 @@ pub struct Entry {
     pub since: u64,
     /// The address of the slot's node, or `None` if the slot is empty.
     pub address: Option<SocketAddr>,
-    /// The WAL ends of the node that left, if others may depend on them ([`WalStatus::ends`](super::points::WalStatus::ends)).
+    /// The WAL ends of the node that left, if others may depend on them
+    /// ([`WalStatus::ends`](super::points::WalStatus::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 
@@ -37,40 +38,40 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// A directory in which the slots `seats` are initially empty.
-    pub fn without(seats: impl IntoIterator<Item = u32>) -> Directory {
+    /// A directory in which `slots` are initially empty.
+    pub fn without(slots: impl IntoIterator<Item = u32>) -> Directory {
         let empty = Entry { version: 0, since: 0, address: None, ends: Vec::new() };
-        Directory { entries: seats.into_iter().map(|seat| (seat, empty.clone())).collect() }
+        Directory { entries: slots.into_iter().map(|slot| (slot, empty.clone())).collect() }
     }
 
     /// The entry of a slot, or `None` if the slot is as in the deployment file.
-    pub fn entry(&self, seat: u32) -> Option<Entry> {
-        self.entries.get(&seat).cloned()
+    pub fn entry(&self, slot: u32) -> Option<Entry> {
+        self.entries.get(&slot).cloned()
     }
 
     /// Whether a slot is empty.
-    pub fn is_absent(&self, seat: u32) -> bool {
-        self.entry(seat).is_some_and(|entry| entry.address.is_none())
+    pub fn is_absent(&self, slot: u32) -> bool {
+        self.entry(slot).is_some_and(|entry| entry.address.is_none())
     }
 
     /// The address of a node that has joined or moved. `None` if the slot is empty, or as in the deployment file.
-    pub fn address(&self, seat: u32) -> Option<SocketAddr> {
-        self.entry(seat)?.address
+    pub fn address(&self, slot: u32) -> Option<SocketAddr> {
+        self.entry(slot)?.address
     }
 
     /// The version of a slot, or 0 if it was never changed.
-    pub fn version(&self, seat: u32) -> u64 {
-        self.entries.get(&seat).map_or(0, |entry| entry.version)
+    pub fn version(&self, slot: u32) -> u64 {
+        self.entries.get(&slot).map_or(0, |entry| entry.version)
     }
 
     /// The first incarnation that may occupy the slot.
-    pub fn since(&self, seat: u32) -> u64 {
-        self.entry(seat).map_or(0, |entry| entry.since)
+    pub fn since(&self, slot: u32) -> u64 {
+        self.entry(slot).map_or(0, |entry| entry.since)
     }
 
     /// Gives a node that has joined or moved another address, and keeps its incarnations.
-    pub fn readdress(&mut self, seat: u32, address: SocketAddr) {
-        if let Some(entry) = self.entries.get_mut(&seat) {
+    pub fn readdress(&mut self, slot: u32, address: SocketAddr) {
+        if let Some(entry) = self.entries.get_mut(&slot) {
             (entry.version, entry.address) = (entry.version.saturating_add(1), Some(address));
         }
     }
@@ -78,32 +79,32 @@ impl Directory {
     /// Changes a slot. If the slot had a node, this invalidates its incarnations up to `incarnation`, the last one
     /// seen. Incarnation 1 is invalidated even if the caller never saw it, so that an empty data directory is not
     /// accepted as the node's.
-    pub fn set(&mut self, seat: u32, address: Option<SocketAddr>, incarnation: u64, clock_ms: u64) {
+    pub fn set(&mut self, slot: u32, address: Option<SocketAddr>, incarnation: u64, clock_ms: u64) {
         let nobody = Entry { version: 0, since: 0, address: None, ends: Vec::new() };
-        let old = self.entry(seat).unwrap_or(nobody);
-        let since = if self.is_absent(seat) { old.since } else { old.since.max(incarnation.max(1) + 1) };
+        let old = self.entry(slot).unwrap_or(nobody);
+        let since = if self.is_absent(slot) { old.since } else { old.since.max(incarnation.max(1) + 1) };
         let version = old.version.saturating_add(1).max(clock_ms);
-        self.entries.insert(seat, Entry { version, since, address, ends: old.ends });
+        self.entries.insert(slot, Entry { version, since, address, ends: old.ends });
     }
 
     /// Like [`Directory::set`], for a node that leaves. `ends` says where its WAL ended.
-    pub fn leave(&mut self, seat: u32, incarnation: u64, ends: Vec<(u64, u64)>, clock_ms: u64) {
-        self.set(seat, None, incarnation, clock_ms);
-        self.entries.entry(seat).and_modify(|entry| entry.ends = ends);
+    pub fn leave(&mut self, slot: u32, incarnation: u64, ends: Vec<(u64, u64)>, clock_ms: u64) {
+        self.set(slot, None, incarnation, clock_ms);
+        self.entries.entry(slot).and_modify(|entry| entry.ends = ends);
     }
 
     /// Merges in the newer entries of `other`, and returns the slots that changed.
     pub fn merge(&mut self, other: &Directory) -> Vec<u32> {
         let mut changed = Vec::new();
-        for (&seat, theirs) in &other.entries {
-            let ours = self.entries.get(&seat);
+        for (&slot, theirs) in &other.entries {
+            let ours = self.entries.get(&slot);
             let mut newest = ours.map_or(theirs, |ours| ours.max(theirs)).clone();
             // A newer entry may lack the ends. Keep those of the node that left last.
             let ends = ours.into_iter().chain([theirs]).map(|entry| &entry.ends);
             newest.ends = ends.max_by_key(|&ends| (ends.last(), ends)).cloned().unwrap_or_default();
             if ours != Some(&newest) {
-                self.entries.insert(seat, newest);
-                changed.push(seat);
+                self.entries.insert(slot, newest);
+                changed.push(slot);
             }
         }
         changed
@@ -112,22 +113,22 @@ impl Directory {
     /// Only the changed slots. Omits entries from the deployment file, since every node has its own.
     pub fn changes(&self) -> Directory {
         let entries = self.entries.iter().filter(|(_, entry)| entry.version > 0);
-        Directory { entries: entries.map(|(&seat, entry)| (seat, entry.clone())).collect() }
+        Directory { entries: entries.map(|(&slot, entry)| (slot, entry.clone())).collect() }
     }
 
     /// The change to one slot, for handshakes. Omits the ends, which are unbounded and follow after the handshake.
-    pub fn change_of(&self, seat: u32) -> Directory {
-        let entry = self.entry(seat).filter(|entry| entry.version > 0);
+    pub fn change_of(&self, slot: u32) -> Directory {
+        let entry = self.entry(slot).filter(|entry| entry.version > 0);
         let entry = entry.map(|entry| Entry { ends: Vec::new(), ..entry });
-        Directory { entries: entry.map(|entry| (seat, entry)).into_iter().collect() }
+        Directory { entries: entry.map(|entry| (slot, entry)).into_iter().collect() }
     }
 
     /// The entry for a node's own slot in its handshake. A departure must not become known without its ends, so it is
     /// sent only after the handshake.
-    pub fn handshake_entry(&self, seat: u32) -> Directory {
-        match self.entries.get(&seat) {
+    pub fn handshake_entry(&self, slot: u32) -> Directory {
+        match self.entries.get(&slot) {
             Some(Entry { address: None, ends, .. }) if !ends.is_empty() => Directory::default(),
-            _ => self.change_of(seat),
+            _ => self.change_of(slot),
         }
     }
 
@@ -136,19 +137,19 @@ impl Directory {
         self.entries.is_empty()
     }
 
-    /// Decodes the wire form. Returns `None` if it is malformed, or has a slot number of `seats` or more.
-    pub fn decode(bytes: &[u8], seats: u32) -> Option<Directory> {
+    /// Decodes the wire form. Returns `None` if it is malformed, or has a slot number of `slots` or more.
+    pub fn decode(bytes: &[u8], slots: u32) -> Option<Directory> {
         let directory: Directory = std::str::from_utf8(bytes).ok()?.parse().ok()?;
-        directory.entries.keys().all(|&seat| seat < seats).then_some(directory)
+        directory.entries.keys().all(|&slot| slot < slots).then_some(directory)
     }
 }
 
 impl fmt::Display for Directory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (seat, Entry { version, since, address, ends }) in &self.entries {
+        for (slot, Entry { version, since, address, ends }) in &self.entries {
             match address {
-                Some(address) => write!(f, "{seat} {version} {since} {address}")?,
-                None => write!(f, "{seat} {version} {since} -")?,
+                Some(address) => write!(f, "{slot} {version} {since} {address}")?,
+                None => write!(f, "{slot} {version} {since} -")?,
             }
             ends.iter().try_for_each(|(upto, record)| write!(f, " {upto}:{record}"))?;
             writeln!(f)?;
@@ -168,7 +169,7 @@ impl FromStr for Directory {
     fn from_str(text: &str) -> Result<Directory, InvalidEntry> {
         let entry = |line: &str| {
             let words: Vec<&str> = line.split(' ').collect();
-            let [seat, version, since, address, ref ends @ ..] = words[..] else { return None };
+            let [slot, version, since, address, ref ends @ ..] = words[..] else { return None };
             let address = if address == "-" { None } else { Some(address.parse().ok()?) };
             let (version, since) = (version.parse().ok()?, since.parse().ok()?);
             let end = |text: &&str| {
@@ -176,7 +177,7 @@ impl FromStr for Directory {
                 Some((upto.parse().ok()?, record.parse().ok()?))
             };
             let ends = ends.iter().map(end).collect::<Option<Vec<_>>>()?;
-            Some((seat.parse::<u32>().ok()?, Entry { version, since, address, ends }))
+            Some((slot.parse::<u32>().ok()?, Entry { version, since, address, ends }))
         };
         let entries = text.lines().map(|line| entry(line).ok_or_else(|| InvalidEntry(line.to_string())));
         Ok(Directory { entries: entries.collect::<Result<BTreeMap<_, _>, _>>()? })

@@ -2,8 +2,8 @@
 //!
 //! A node cannot detect this itself: an empty data directory looks like a first start, a copy like the original, and
 //! half a WAL like one that a crash truncated. Its peers can. Every frame carries the sender's durable position, which
-//! the receiver remembers ([`PeerIncarnation`]). Every handshake carries the end of the sender's WAL ([`Extent`]). A node that
-//! returns with less than a peer remembers is rejected, however often it retries.
+//! the receiver remembers ([`PeerIncarnation`]). Every handshake carries the end of the sender's WAL ([`Extent`]). A
+//! node that returns with less than a peer remembers is rejected, however often it retries.
 //!
 //! A peer that knows too little may still accept a wrong directory, and must not reject the right one afterwards. So a
 //! node with a longer WAL is accepted, whatever its incarnation number.
@@ -21,8 +21,8 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// The end of a WAL whose earlier incarnations have these [ends](super::points::WalStatus::ends), before the next one
-    /// writes.
+    /// The end of a WAL whose earlier incarnations have these [ends](super::points::WalStatus::ends), before the next
+    /// one writes.
     pub fn of(ends: &[(u64, u64)]) -> Extent {
         let record = ends.last().map(|(_, record)| *record).filter(|record| *record != ALL_RECORDS);
         Extent { epoch: last_lost(ends) + 1, record: record.unwrap_or(0) }
@@ -42,7 +42,7 @@ pub struct PeerIncarnation {
     /// The boot id, which distinguishes incarnations with the same number from different data directories.
     pub boot: u64,
     /// The version of the peer's member slot in the directory when it was met.
-    pub seat: u64,
+    pub slot_version: u64,
     /// The durable position that the peer has reported, in this incarnation or an earlier one.
-    pub stable: Extent,
+    pub durable: Extent,
 }

@@ -59,11 +59,11 @@ pub enum Kind {
     /// A tool's query to the driver, such as for counters or tables.
     Ask = 8,
     /// The response to `Ask`.
-    Tell = 9,
+    QueryReply = 9,
     /// The sender closes the connection gracefully.
     Bye = 10,
     /// The durable position of the sender's WAL ([`WalStatus`](super::points::WalStatus)).
-    Stable = 11,
+    Durable = 11,
     /// The sender's membership [directory](super::directory). Sent only if it has ever changed. Before a
     /// `Reject`, the [placement](super::placement).
     Directory = 12,
@@ -72,7 +72,8 @@ pub enum Kind {
     Barrier = 13,
     /// The [WAL records](super::points) that the sender depends on. A receiver that knows their status reports it.
     Wait = 14,
-    /// Reports the sender's durable position to the arbiter (the fencing coordinator), which acknowledges it.
+    /// Reports the sender's durable position to the fencing coordinator (the fencing coordinator), which acknowledges
+    /// it.
     Report = 15,
 }
 
@@ -80,8 +81,8 @@ impl Kind {
     fn from(byte: u8) -> Option<Kind> {
         use Kind::*;
         [
-            Hello, Welcome, Reject, Beat, Messages, Requests, Replies, Ask, Tell, Bye, Stable, Directory,
-            Barrier, Wait, Report,
+            Hello, Welcome, Reject, Beat, Messages, Requests, Replies, Ask, QueryReply, Bye, Durable,
+            Directory, Barrier, Wait, Report,
         ]
         .into_iter()
         .find(|&k| k as u8 == byte)
@@ -107,13 +108,13 @@ pub struct Header {
     pub ack: u64,
     /// When the frame leaves, the sender's WAL is durable at least up to this record. In a `Hello`, the hash of a
     /// node's `agreed` parameters, or 0.
-    pub stable: u64,
+    pub durable: u64,
 }
 
 impl Header {
     /// The header of an unsequenced frame.
     pub fn side(kind: Kind) -> Header {
-        Header { kind, pressed: false, more: false, seq: 0, ack: 0, stable: 0 }
+        Header { kind, pressed: false, more: false, seq: 0, ack: 0, durable: 0 }
     }
 
     /// The header of the sender's next `Hello`, numbered by incrementing `count`. The network may deliver a `Hello`
@@ -237,7 +238,7 @@ pub(super) fn finish_with(frame: &mut [u8], tail: Option<&Tail>, header: Header)
     frame[6] = u8::from(header.pressed) | u8::from(header.more) << 1;
     frame[8..16].copy_from_slice(&header.seq.to_le_bytes());
     frame[16..24].copy_from_slice(&header.ack.to_le_bytes());
-    frame[32..40].copy_from_slice(&header.stable.to_le_bytes());
+    frame[32..40].copy_from_slice(&header.durable.to_le_bytes());
     seal(frame, tail);
 }
 
@@ -296,7 +297,7 @@ pub fn parse(bytes: &[u8], limit: usize) -> Result<Option<Parsed<'_>>, FrameErro
         return Err(FrameError::Oversized(len));
     }
     let (pressed, more) = (head[6] & 1 == 1, goes_on(head));
-    let header = Header { kind, pressed, more, seq: word(8), ack: word(16), stable: word(32) };
+    let header = Header { kind, pressed, more, seq: word(8), ack: word(16), durable: word(32) };
     if kind.sequenced() != (header.seq != 0) {
         return Err(FrameError::Sequence);
     }

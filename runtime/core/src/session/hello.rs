@@ -36,7 +36,7 @@ pub struct Hello {
     pub at: u64,
     /// The directory entry of a node that has joined or moved. A peer that missed the change would refuse the node, or
     /// dial the wrong address.
-    pub seat: Directory,
+    pub slot: Directory,
     /// The end of a node's WAL.
     pub extent: Extent,
     /// The sender.
@@ -86,7 +86,7 @@ pub enum Refusal {
     /// The other side has another number of instances or partitions.
     Layout,
     /// The address belongs to another node.
-    Seat {
+    WrongNode {
         /// The intended node.
         meant: u32,
         /// The node at that address.
@@ -160,7 +160,7 @@ impl fmt::Display for Refusal {
             Refusal::Layout => {
                 f.write_str("the other side has another number of nodes: use one deployment file for all")
             }
-            Refusal::Seat { meant, is } => {
+            Refusal::WrongNode { meant, is } => {
                 write!(
                     f,
                     "another node is at this address (number {is} of the deployment, counted from 0, and not {meant}): use the same `addresses` everywhere"
@@ -279,9 +279,9 @@ impl Hello {
         self.version.encode(&mut bytes);
         // The rest is optional, so that a client's handshake stays readable for nodes that do not know these fields.
         let more = [self.durability, self.at, self.extent.epoch, self.extent.record];
-        if more != [0; 4] || !self.seat.is_empty() {
+        if more != [0; 4] || !self.slot.is_empty() {
             bytes.extend(words(&more));
-            bytes.extend(self.seat.to_string().bytes());
+            bytes.extend(self.slot.to_string().bytes());
         }
         bytes
     }
@@ -298,11 +298,11 @@ impl Hello {
         let version = Version::decode(&mut rest)?;
         let from = Dialler::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
-        let ([durability, at, epoch, record], seat) = match rest.rest() {
+        let ([durability, at, epoch, record], slot) = match rest.rest() {
             [] => ([0; 4], Directory::default()),
             rest => {
-                let (words, seat) = rest.split_at_checked(4 * 8)?;
-                (unwords(words)?, Directory::decode(seat, u32::MAX)?)
+                let (words, slot) = rest.split_at_checked(4 * 8)?;
+                (unwords(words)?, Directory::decode(slot, u32::MAX)?)
             }
         };
         Some(Hello {
@@ -311,7 +311,7 @@ impl Hello {
             layout,
             durability,
             at,
-            seat,
+            slot,
             extent: Extent { epoch, record },
             from,
             to,
@@ -352,7 +352,7 @@ impl Refusal {
             }
             Refusal::Fingerprint { expected, found } => (1, expected, found),
             Refusal::Layout => (2, 0, 0),
-            Refusal::Seat { meant, is } => (3, meant.into(), is.into()),
+            Refusal::WrongNode { meant, is } => (3, meant.into(), is.into()),
             Refusal::GivenUp => (4, 0, 0),
             Refusal::Dropped { ago_ms } => (4, ago_ms, 0),
             Refusal::Malformed => (5, 0, 0),
@@ -392,7 +392,7 @@ impl Refusal {
             // Swap the two, because the sender's `expected` is its own fingerprint.
             Some([1, expected, found]) => Refusal::Fingerprint { expected: found, found: expected },
             Some([2, ..]) => Refusal::Layout,
-            Some([3, meant, is]) => Refusal::Seat { meant: meant as u32, is: is as u32 },
+            Some([3, meant, is]) => Refusal::WrongNode { meant: meant as u32, is: is as u32 },
             Some([4, 0, _]) => Refusal::GivenUp,
             Some([4, ago_ms, _]) => Refusal::Dropped { ago_ms },
             Some([6, ..]) => Refusal::Stopping,

@@ -133,7 +133,7 @@ pub struct WalStatus {
     /// The node's latest known incarnation, or 0 if nothing is known.
     pub incarnation: u64,
     /// The last durable record.
-    pub stable: u64,
+    pub durable: u64,
     /// Where earlier incarnations ended, as sorted pairs `(upto, record)`. The incarnations after the previous pair's
     /// `upto`, up to this `upto`, ended at `record`.
     pub ends: Vec<(u64, u64)>,
@@ -167,7 +167,7 @@ impl WalStatus {
             return Verdict::Open;
         }
         if incarnation == self.incarnation {
-            return if record <= self.stable { Verdict::Certain } else { Verdict::Open };
+            return if record <= self.durable { Verdict::Certain } else { Verdict::Open };
         }
         if record <= self.end(incarnation) { Verdict::Certain } else { Verdict::Lost }
     }
@@ -183,19 +183,19 @@ impl WalStatus {
     }
 
     /// Merges a newer statement about the node. Returns whether it reveals that an incarnation has ended.
-    pub fn hear(&mut self, said: WalStatus) -> bool {
-        if said.incarnation < self.incarnation {
+    pub fn hear(&mut self, reported: WalStatus) -> bool {
+        if reported.incarnation < self.incarnation {
             return false; // the statement is from a stale process
         }
-        let ended = said.incarnation > self.incarnation;
-        if ended && said.incarnation > 1 && said.ends.is_empty() {
+        let ended = reported.incarnation > self.incarnation;
+        if ended && reported.incarnation > 1 && reported.ends.is_empty() {
             return false; // without the ends, all records of earlier incarnations would seem lost
         }
-        self.stable = if ended { said.stable } else { self.stable.max(said.stable) };
-        self.incarnation = said.incarnation;
+        self.durable = if ended { reported.durable } else { self.durable.max(reported.durable) };
+        self.incarnation = reported.incarnation;
         // Ends are sent only once per connection.
-        if !said.ends.is_empty() {
-            let mut heard = std::mem::replace(&mut self.ends, said.ends);
+        if !reported.ends.is_empty() {
+            let mut heard = std::mem::replace(&mut self.ends, reported.ends);
             // Keep the ends that the node lost with its data directory.
             let gone = last_lost(&self.ends);
             heard.retain(|(upto, _)| *upto <= gone);
@@ -225,7 +225,7 @@ impl WalStatus {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(self.incarnation, &mut out);
-        put_varint(self.stable, &mut out);
+        put_varint(self.durable, &mut out);
         for (upto, record) in &self.ends {
             put_varint(*upto, &mut out);
             put_varint(*record, &mut out);
@@ -236,7 +236,8 @@ impl WalStatus {
     /// Reads the wire form.
     pub fn decode(bytes: &[u8]) -> Result<WalStatus, WireError> {
         let mut input = Reader::new(bytes);
-        let mut known = WalStatus { incarnation: input.varint()?, stable: input.varint()?, ends: Vec::new() };
+        let mut known =
+            WalStatus { incarnation: input.varint()?, durable: input.varint()?, ends: Vec::new() };
         while !input.is_empty() {
             known.ends.push((input.varint()?, input.varint()?));
         }
@@ -286,8 +287,8 @@ impl Barrier {
     }
 }
 
-/// Appends to [`WalStatus::ends`] that the incarnations up to `upto` ended at `record`. Equal ends are merged, so a crash
-/// loop without writes does not grow the list.
+/// Appends to [`WalStatus::ends`] that the incarnations up to `upto` ended at `record`. Equal ends are merged, so a
+/// crash loop without writes does not grow the list.
 pub fn push_end(ends: &mut Vec<(u64, u64)>, upto: u64, record: u64) {
     match ends.last_mut() {
         Some((last, same)) if *same == record => *last = upto.max(*last),
@@ -341,9 +342,9 @@ mod tests {
 
     #[test]
     fn a_fenced_node_learns_where_its_wal_ends() {
-        let cut = WalStatus { incarnation: 4, stable: 10, ends: vec![(2, 5), (3, 10)] };
+        let cut = WalStatus { incarnation: 4, durable: 10, ends: vec![(2, 5), (3, 10)] };
         let own =
-            |incarnation, ends: &[(u64, u64)]| WalStatus { incarnation, stable: 12, ends: ends.to_vec() };
+            |incarnation, ends: &[(u64, u64)]| WalStatus { incarnation, durable: 12, ends: ends.to_vec() };
         assert_eq!(cut.cuts(&own(3, &[(2, 5)])), Some(10), "it was only silent");
         assert_eq!(cut.cuts(&own(4, &[(2, 5), (3, 12)])), Some(10), "it has died since");
         assert_eq!(cut.cuts(&own(5, &[(2, 5), (4, 10)])), None, "it knows");
@@ -362,23 +363,23 @@ mod tests {
         assert_eq!(ends, [(2, 10), (3, 15)]);
         let mut known = WalStatus::default();
         assert_eq!(known.verdict(1, 1), Verdict::Open);
-        assert!(known.hear(WalStatus { incarnation: 1, stable: 5, ends: Vec::new() }));
+        assert!(known.hear(WalStatus { incarnation: 1, durable: 5, ends: Vec::new() }));
         assert_eq!((known.verdict(1, 5), known.verdict(1, 6)), (Verdict::Certain, Verdict::Open));
-        assert!(!known.hear(WalStatus { incarnation: 4, stable: 15, ends: Vec::new() }));
+        assert!(!known.hear(WalStatus { incarnation: 4, durable: 15, ends: Vec::new() }));
         assert_eq!(known.verdict(1, 5), Verdict::Certain);
-        let later = WalStatus { incarnation: 4, stable: 15, ends };
+        let later = WalStatus { incarnation: 4, durable: 15, ends };
         assert_eq!(WalStatus::decode(&later.encode()), Ok(later.clone()));
         assert!(known.hear(later));
-        assert!(!known.hear(WalStatus { incarnation: 4, stable: 16, ends: Vec::new() }));
+        assert!(!known.hear(WalStatus { incarnation: 4, durable: 16, ends: Vec::new() }));
         let points = [(1, 10), (1, 11), (2, 11), (3, 15), (3, 16), (4, 16), (4, 17), (5, 1)];
         let (certain, open, lost) = (Verdict::Certain, Verdict::Open, Verdict::Lost);
         let verdicts = points.map(|(incarnation, record)| known.verdict(incarnation, record));
         assert_eq!(verdicts, [certain, lost, lost, certain, lost, certain, open, open]);
         // A statement from a stale process is ignored.
-        assert!(!known.hear(WalStatus { incarnation: 3, stable: 99, ends: Vec::new() }));
+        assert!(!known.hear(WalStatus { incarnation: 3, durable: 99, ends: Vec::new() }));
         assert_eq!(known.verdict(3, 16), lost);
         // A lost data directory changes no final verdict, and open records become committed.
-        assert!(known.hear(WalStatus { incarnation: 9, stable: 0, ends: vec![(8, ALL_RECORDS)] }));
+        assert!(known.hear(WalStatus { incarnation: 9, durable: 0, ends: vec![(8, ALL_RECORDS)] }));
         let verdicts = points.map(|(incarnation, record)| known.verdict(incarnation, record));
         assert_eq!(verdicts, [certain, lost, lost, certain, lost, certain, certain, certain]);
     }

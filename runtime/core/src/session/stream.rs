@@ -43,8 +43,8 @@ pub struct Stream {
     head: Vec<u8>,
     /// The last WAL record that the contents of new frames depend on.
     record: u64,
-    /// The [`Header::stable`] for frames that are closed from now on.
-    pub(crate) stable: u64,
+    /// The [`Header::durable`] for frames that are closed from now on.
+    pub(crate) durable: u64,
 
     received: u64,
     /// The received prefix of a payload that spans several frames.
@@ -52,9 +52,9 @@ pub struct Stream {
     /// The bytes that were processed of the frame after `received`. See [`Stream::pause`].
     offset: usize,
     /// The last acknowledgement sent to the peer.
-    told: u64,
+    last_ack: u64,
     /// Bytes received after that acknowledgement.
-    untold: usize,
+    bytes_since_ack: usize,
 }
 
 /// A tail in a stream.
@@ -236,18 +236,18 @@ impl Stream {
         let Some((start, kind)) = self.open.take() else { return };
         self.last_seq += 1;
         let header =
-            Header { kind, pressed, more, seq: self.last_seq, ack: self.received, stable: self.stable };
+            Header { kind, pressed, more, seq: self.last_seq, ack: self.received, durable: self.durable };
         let (end, record) = (self.end(), self.record);
         let (frame, tail) = self.frame(start, end);
         points::set_record(frame, record);
         frame::finish_with(frame, tail, header);
         self.frames.push_back((self.last_seq, end));
-        self.tell();
+        self.mark_ack_sent();
     }
 
-    fn tell(&mut self) {
-        self.told = self.received;
-        self.untold = 0;
+    fn mark_ack_sent(&mut self) {
+        self.last_ack = self.received;
+        self.bytes_since_ack = 0;
     }
 
     /// Where the closed frames end: an argument for [`Stream::release`].
@@ -406,7 +406,7 @@ impl Stream {
             return Accept::Gap;
         }
         self.received = seq;
-        self.untold += bytes;
+        self.bytes_since_ack += bytes;
         Accept::New
     }
 
@@ -428,7 +428,7 @@ impl Stream {
     /// processed. The offset outlasts the connection, since the peer sends the same frame again.
     pub fn pause(&mut self, offset: usize, bytes: usize) {
         self.unaccept();
-        (self.offset, self.untold) = (offset, self.untold - bytes);
+        (self.offset, self.bytes_since_ack) = (offset, self.bytes_since_ack - bytes);
     }
 
     /// The bytes that were processed of the frame just accepted, before it was [paused](Stream::pause).
@@ -445,13 +445,13 @@ impl Stream {
     /// The number of bytes received but not yet acknowledged.
     #[inline]
     pub fn unacknowledged_bytes(&self) -> usize {
-        if self.told == self.received { 0 } else { self.untold.max(1) }
+        if self.last_ack == self.received { 0 } else { self.bytes_since_ack.max(1) }
     }
 
     /// The header of a heartbeat, which acknowledges all frames received.
     pub fn beat(&mut self, pressed: bool) -> Header {
-        self.tell();
-        Header { kind: Kind::Beat, pressed, more: false, seq: 0, ack: self.received, stable: 0 }
+        self.mark_ack_sent();
+        Header { kind: Kind::Beat, pressed, more: false, seq: 0, ack: self.received, durable: 0 }
     }
 
     /// Whether nothing has ever arrived, in either direction.
@@ -494,8 +494,8 @@ impl Stream {
         self.received = 0;
         self.parts = Vec::new();
         self.offset = 0;
-        self.told = 0;
-        self.untold = 0;
+        self.last_ack = 0;
+        self.bytes_since_ack = 0;
         self.last_seq = 0;
         self.acked_seq = 0;
         let mut start = self.acked;

@@ -38,7 +38,7 @@ impl Version {
     pub fn new(protocol: &dyn Protocol, who: Dialler) -> Version {
         let mut version = Version { fingerprint: protocol.fingerprint(), ..Version::default() };
         // Roles, delivery and routing must agree too. The declaration's text covers them all.
-        let say = |word: &str, name: &str, rest: String, types: Vec<&Schema>| {
+        let describe = |word: &str, name: &str, rest: String, types: Vec<&Schema>| {
             let declared = declaration(protocol.text(), &format!("{word} {name}("));
             let hash = Schema::fingerprint(&format!("{declared}{rest}"), types);
             Exchanged { name: name.to_string(), hash }
@@ -46,7 +46,7 @@ impl Version {
         if matches!(who, Dialler::Node(_)) {
             let message = |m: &MessageInfo| {
                 let types = m.columns.iter().map(|(_, schema)| schema).collect();
-                say("message", m.name, format!("{} {}", m.tag, m.role), types)
+                describe("message", m.name, format!("{} {}", m.tag, m.role), types)
             };
             // Call results and `gone` notices do not come from other nodes.
             let answers = protocol.calls().into_iter().flat_map(|call| [call.done, call.failed]);
@@ -62,7 +62,7 @@ impl Version {
                 let watched = if r.gone.is_some() { " gone" } else { "" };
                 let rest =
                     format!("{} {} {} {:?} {:?}{watched}", r.tag, r.role, r.resend, r.by, r.answered_by);
-                say("request", r.name, rest, types)
+                describe("request", r.name, rest, types)
             };
             version.requests = bounded(protocol.requests().iter().map(request).collect());
         }

@@ -62,10 +62,10 @@ impl Positions {
         let (last, columns) = (self.len() as u32 - 1, self.columns);
         let hash = hash_at(last, columns);
         let crowd = Vec::from_iter(self.table.iter_hash(hash).filter(|at| hash_at(**at, columns) == hash));
-        let tells_apart =
+        let distinguishes =
             |more: &Columns| crowd.iter().any(|at| hash_at(**at, *more) != hash_at(last, *more));
         if crowd.len() > CROWD
-            && let Some(more) = (0..Columns::BITS).map(|column| columns | 1 << column).find(tells_apart)
+            && let Some(more) = (0..Columns::BITS).map(|column| columns | 1 << column).find(distinguishes)
         {
             self.columns = more;
             self.table.clear();

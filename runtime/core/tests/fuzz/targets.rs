@@ -95,7 +95,7 @@ fn frames(rng: &mut Rng) -> Outcome {
             let kind = KINDS[rng.below(KINDS.len())];
             let seq = if matches!(kind, Kind::Messages | Kind::Requests) { rng.number().max(1) } else { 0 };
             let (pressed, more) = (rng.one_in(2), rng.one_in(4));
-            let header = Header { kind, pressed, more, seq, ack: rng.number(), stable: rng.number() };
+            let header = Header { kind, pressed, more, seq, ack: rng.number(), durable: rng.number() };
             let payload = rng.bytes(limit);
             frame::push(&mut bytes, header, &payload);
         }
@@ -191,7 +191,7 @@ fn hellos(rng: &mut Rng) -> Outcome {
         layout: rng.number(),
         durability: rng.number(),
         at: rng.number(),
-        seat: ["", "3 9 2 10.0.0.7:1\n"][rng.below(2)].parse().expect("an entry"),
+        slot: ["", "3 9 2 10.0.0.7:1\n"][rng.below(2)].parse().expect("an entry"),
         extent,
         from,
         to: rng.word() as u32,
@@ -319,7 +319,7 @@ fn log(rng: &mut Rng) -> Outcome {
     let mut bodies = Vec::new();
     for tick in 0..rng.below(8) as u64 {
         let body = rng.bytes(60);
-        batch.push(tick, &mut body.clone(), log.stable());
+        batch.push(tick, &mut body.clone(), log.durable());
         bodies.push(body);
         if rng.one_in(2) {
             log.commit(&batch).expect("commit");

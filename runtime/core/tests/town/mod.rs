@@ -98,9 +98,9 @@ pub struct Desk {
     /// The simulated disk backlog, in bytes.
     pub hangs_with: usize,
     pub spans: Vec<Span>,
-    /// The WAL records, if the node has a WAL. `stable` is how many are durable.
+    /// The WAL records, if the node has a WAL. `durable` is how many are durable.
     pub log: Option<Vec<Vec<u8>>>,
-    pub stable: u64,
+    pub durable: u64,
     /// An injected bug: all records are reported as durable.
     pub early: bool,
     /// Whether the node may have been replaced.
@@ -119,7 +119,7 @@ impl Environment for Desk {
         self.dialled.push((node, far));
         Ok(near)
     }
-    fn forgets(&self) -> bool {
+    fn is_volatile(&self) -> bool {
         self.log.is_none()
     }
     fn contested(&self) -> bool {
@@ -130,20 +130,20 @@ impl Environment for Desk {
         log.push(record.to_vec());
         log.len() as u64
     }
-    fn stable(&mut self) -> Result<u64, Infallible> {
-        Ok(if self.early { self.log.as_ref().map_or(0, |log| log.len() as u64) } else { self.stable })
+    fn durable(&mut self) -> Result<u64, Infallible> {
+        Ok(if self.early { self.log.as_ref().map_or(0, |log| log.len() as u64) } else { self.durable })
     }
-    fn unstable_bytes(&self) -> usize {
+    fn unsynced_bytes(&self) -> usize {
         self.hangs_with
     }
     fn wants_snapshot(&self, _: u64) -> bool {
         self.wants_snapshot
     }
     fn snapshot(&mut self, _: &dyn Node, _: u64) {}
-    fn listens(&self) -> bool {
+    fn has_subscriber(&self) -> bool {
         false
     }
-    fn tell(&mut self, _: &Batch) -> Result<(), Infallible> {
+    fn deliver_events(&mut self, _: &Batch) -> Result<(), Infallible> {
         Ok(())
     }
     fn traces(&self) -> bool {
@@ -256,15 +256,15 @@ impl Town {
     }
 
     fn open(&mut self, node: u32, incarnation: u64, boot: u64, log: Option<(Vec<Vec<u8>>, Ends)>) {
-        let seat = self.layout.seat(NodeIndex(node)).expect("a node");
+        let position = self.layout.position(NodeIndex(node)).expect("a node");
         let layout = self.layout.clone();
-        let setup = Setup { incarnation, ..Setup::first(layout, seat) };
+        let setup = Setup { incarnation, ..Setup::first(layout, position) };
         let names = self.names().into();
-        let mut config = Config::new(&*self.protocol, &self.layout, seat, names, incarnation, boot);
+        let mut config = Config::new(&*self.protocol, &self.layout, position, names, incarnation, boot);
         (config.limits, config.guests, config.durability) = (self.limits, self.guests, self.durability);
         config.directory = self.directory.clone();
         config.address = self.address;
-        config.numbers_tell_time = true;
+        config.numbers_are_timestamps = true;
         let (mut fresh, mut desk) = (self.protocol.node(setup), Desk::default());
         if let Some((log, ends)) = log {
             let recovered = Recovered {
@@ -272,12 +272,12 @@ impl Town {
                 replaced: false,
                 snapshot: None,
                 records: (1..).zip(log.iter().cloned()).collect(),
-                catalogs: vec![(0, Catalog::of(&*self.protocol, seat.role).encode())],
+                catalogs: vec![(0, Catalog::of(&*self.protocol, position.role).encode())],
                 tick: log.len() as u64,
                 cut: None,
                 ends: ends.clone(),
             };
-            let rebuilt = recovered.rebuild_past(&*self.protocol, seat.role, &mut *fresh);
+            let rebuilt = recovered.rebuild_past(&*self.protocol, position.role, &mut *fresh);
             let (_, past) = rebuilt.expect("what was logged is understood");
             config.stateless = self.stateless.contains(&node);
             config.extent = if config.stateless { Extent::default() } else { Extent::of(&ends) };
@@ -286,7 +286,7 @@ impl Town {
             let (cut_off, breach) = (self.cut_off, self.breach);
             let speculates = SpeculationConfig { nodes, ends, past: Some(past), every, cut_off, breach };
             config.speculates = Some(speculates).filter(|speculates| speculates.nodes[node as usize]);
-            (desk.stable, desk.log) = (log.len() as u64, Some(log));
+            (desk.durable, desk.log) = (log.len() as u64, Some(log));
         }
         let host = Host::new(config, fresh, desk, self.now).expect("nothing fails");
         self.hosts.push((node, host));
@@ -301,7 +301,7 @@ impl Town {
     /// Makes all of a node's WAL durable.
     pub fn sync(&mut self, node: u32) {
         let desk = &mut self.host(node).outside;
-        desk.stable = desk.log.as_ref().map_or(0, |log| log.len() as u64);
+        desk.durable = desk.log.as_ref().map_or(0, |log| log.len() as u64);
     }
 
     /// Kills a node, and returns its durable records.
@@ -309,7 +309,7 @@ impl Town {
         let at = self.hosts.iter().position(|(number, _)| *number == node).expect("it runs");
         let desk = self.hosts.remove(at).1.outside;
         let mut log = desk.log.unwrap_or_default();
-        log.truncate(desk.stable as usize);
+        log.truncate(desk.durable as usize);
         log
     }
 
@@ -399,10 +399,10 @@ impl Town {
     }
 
     /// Sends a request, and returns its completion with the latency in milliseconds.
-    pub fn ask(&mut self, client: usize, text: &[u8], patience_ms: u64) -> Option<(Completion, u64)> {
+    pub fn ask(&mut self, client: usize, text: &[u8], timeout_ms: u64) -> Option<(Completion, u64)> {
         let now = self.now;
         self.clients[client].submit(ASK, text, None, 0, Duration::from_secs(60), now);
-        for ms in 0..patience_ms {
+        for ms in 0..timeout_ms {
             self.turn();
             if let Some(done) = self.clients[client].done.pop() {
                 return Some((done, ms));

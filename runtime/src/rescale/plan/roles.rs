@@ -143,7 +143,7 @@ impl Planner<'_> {
             ));
         }
         let Some((instances, partitions)) = sized.first().map(|(_, size)| *size).or_else(in_file) else {
-            let list = found[0].folder.with_file_name("nodes");
+            let list = found[0].node_dir.with_file_name("nodes");
             return refused(format!("{} has no line about `{name}`{GATHER}", list.display()));
         };
         if let Some(new) = new.filter(|new| new.instances != instances) {
@@ -155,7 +155,7 @@ impl Planner<'_> {
         }
         let (layout, mut nodes) = (Layout { roles: vec![RoleLayout { instances, partitions }] }, Vec::new());
         for (instance, partition) in (0..instances).flat_map(|i| (0..partitions).map(move |p| (i, p))) {
-            let node = layout.seat_name(name, NodePosition { role: 0, instance, partition });
+            let node = layout.node_name(name, NodePosition { role: 0, instance, partition });
             let is_waiting =
                 new.is_none_or(|new| instance + new.spare >= instances && !self.members.has_changed(&node));
             // A node that has moved may have left a copy behind.
@@ -184,7 +184,7 @@ impl Planner<'_> {
             return refused(format!(
                 "{} has rows, but `{name}` has run with {instances} instances of {partitions} partitions, which have \
                  no such node\n  help: if its rows are not needed, move the directory away. Nothing was changed",
-                stray.folder.display()
+                stray.node_dir.display()
             ));
         }
         if let Some(role) = self.protocol.roles().iter().position(|role| *role == name) {
@@ -211,7 +211,7 @@ impl Planner<'_> {
         let error = StoreError::Superseded {
             node: node.node.clone(),
             by: by.node.clone(),
-            folder: node.folder.clone(),
+            node_dir: node.node_dir.clone(),
         };
         Err(RescaleError::Open(node.node.clone(), Box::new(error)))
     }

@@ -1,5 +1,5 @@
-//! Detours around a dead partition. If a request is routed by its `Req`, the client can choose its partition by skipping
-//! request numbers.
+//! Detours around a dead partition. If a request is routed by its `Req`, the client can choose its partition by
+//! skipping request numbers.
 //!
 //! **Invariant.** Only a request that no node has executed gets another number.
 
@@ -27,16 +27,16 @@ impl<S: Sock> Client<S> {
     /// node. Changes nothing if there is none.
     #[cold]
     pub(super) fn detour(&mut self, tag: u16, args: &[u8], failed: u32, now: Duration) -> Option<u32> {
-        let seat = self.layout.seat(NodeIndex(failed)).filter(|_| !self.is_sharded)?;
+        let position = self.layout.position(NodeIndex(failed)).filter(|_| !self.is_sharded)?;
         let route = self.kinds[usize::from(tag)].as_ref()?.route?;
         let (session, next) = (self.windows[0].session, self.windows[0].next_number());
         let [one, other] =
             [next, next + 1].map(|number| route(Req { session, number }, &mut Reader::new(args)));
-        let partitions = self.layout.roles[usize::from(seat.role)].partitions;
+        let partitions = self.layout.roles[usize::from(position.role)].partitions;
         let tries = if one == other { 0 } else { TRIES * u64::from(partitions) };
         let (skipped, node) = (0..tries).find_map(|skipped| {
             let partition = self.partition(tag, Ticket { window: 0, number: next + skipped }, args)?;
-            let node = self.node(seat.role, seat.instance, partition);
+            let node = self.node(position.role, position.instance, partition);
             let is_live = self.remotes[node as usize].as_ref().is_some_and(Remote::takes);
             (is_live && !self.has_failed(node, now)).then_some((skipped, node))
         })?;

@@ -57,7 +57,7 @@ impl<S: Sock> Client<S> {
                 continue;
             }
             let by_key = self.kinds[usize::from(pending.tag)].as_ref().is_some_and(|kind| kind.by);
-            let instance = self.layout.seat(NodeIndex(pending.node)).map(|seat| seat.instance);
+            let instance = self.layout.position(NodeIndex(pending.node)).map(|position| position.instance);
             let to = instance.filter(|_| by_key).or(pending.named).map_or(To::Any, To::Instance);
             unsent.push((pending, to));
         }
@@ -66,9 +66,9 @@ impl<S: Sock> Client<S> {
         let old = std::mem::replace(&mut self.layout, Arc::new(placement.layout.clone()));
         let is_known = |role: u16| self.remotes.get(old.first(role) as usize).is_some_and(Option::is_some);
         let remote = |(node, name): (u32, &String)| {
-            let seat = self.layout.seat(NodeIndex(node)).expect("a name per node");
+            let position = self.layout.position(NodeIndex(node)).expect("a name per node");
             let absent = directory.is_absent(node);
-            is_known(seat.role).then(|| Remote { absent, ..Remote::new(name.clone(), now) })
+            is_known(position.role).then(|| Remote { absent, ..Remote::new(name.clone(), now) })
         };
         self.remotes = (0..).zip(names).map(remote).collect();
         (self.layout_hash, self.directory) = (layout_hash(&self.layout), directory.clone());

@@ -83,11 +83,13 @@ impl<S: Sock> Client<S> {
         if now < self.house_at {
             return;
         }
-        self.house_at = now + self.pace.look;
+        self.house_at = now + self.pace.housekeeping;
         self.lose_orphans();
         self.ask_barriers();
-        let time =
-            self.epoch.filter(|_| self.numbers_tell_time).map_or(0, |epoch| (epoch + now).as_micros() as u64);
+        let time = self
+            .epoch
+            .filter(|_| self.numbers_are_timestamps)
+            .map_or(0, |epoch| (epoch + now).as_micros() as u64);
         for window in &mut self.windows {
             window.lags = window.next_number() + super::MOST_LAG_US < time;
         }
@@ -137,10 +139,10 @@ impl<S: Sock> Client<S> {
         // A node that redirects a request without `resend` has not executed it.
         let perhaps_done = pending.sent || pending.resend && tries > 0;
         if !pending.resend {
-            let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
-            let role = usize::from(seat.role);
+            let position = self.layout.position(NodeIndex(node)).expect("a known node");
+            let role = usize::from(position.role);
             self.windows[ticket.window].preferred[role] =
-                (seat.instance + 1) % self.layout.roles[role].instances;
+                (position.instance + 1) % self.layout.roles[role].instances;
         }
         // The response may have been due from another node than the one that got the request.
         let away =
@@ -210,15 +212,15 @@ impl<S: Sock> Client<S> {
         let kind = self.kinds[usize::from(tag)].clone().expect("a known request");
         // After a redirect, the request goes to the named instance. Otherwise it goes to the next one.
         if was_sent || !self.remote(node).takes() {
-            let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
+            let position = self.layout.position(NodeIndex(node)).expect("a known node");
             let instances = self.layout.roles[usize::from(kind.role)].instances;
-            let nth = |i: u32| self.node(kind.role, (seat.instance + i) % instances, seat.partition);
+            let nth = |i: u32| self.node(kind.role, (position.instance + i) % instances, position.partition);
             let others = (1..=instances).map(nth);
             let up = |&n: &u32| self.remotes[n as usize].as_ref().is_some_and(Remote::takes);
-            let stays = kind.by || named == Some(seat.instance);
+            let stays = kind.by || named == Some(position.instance);
             let next = if stays { node } else { others.clone().find(up).unwrap_or(node) };
             if next != node {
-                self.tell(ticket, LEFT);
+                self.notify(ticket, LEFT);
             }
             let pending = self.pending_mut(ticket).expect("seen above");
             pending.node = next;

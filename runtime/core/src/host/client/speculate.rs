@@ -123,8 +123,8 @@ impl<S: Sock> Client<S> {
     }
 
     /// Handles a node's verdict on a barrier. For barrier 0, the verdict says whether the node speculates.
-    pub(super) fn answered(&mut self, node: usize, said: &[u8]) -> Result<(), WireError> {
-        let (number, verdict) = Barrier::answered(said)?;
+    pub(super) fn answered(&mut self, node: usize, received: &[u8]) -> Result<(), WireError> {
+        let (number, verdict) = Barrier::answered(received)?;
         let Some(thread) = &mut self.thread else { return Err(WireError::Invalid("barrier")) };
         if verdict == Verdict::Lost {
             self.lose();
@@ -146,7 +146,7 @@ impl<S: Sock> Client<S> {
                 !on.is_empty()
             });
             for (number, node) in sure {
-                self.tell_node(node, number, HEARD);
+                self.notify_node(node, number, HEARD);
             }
         }
         Ok(())
@@ -167,7 +167,7 @@ impl<S: Sock> Client<S> {
         thread.lost = true;
         self.passed.extend(thread.waiting.drain(..).map(|waits| (waits.number, false)));
         for (number, node) in std::mem::take(&mut thread.unsure).into_keys() {
-            self.tell_node(node, number, LEFT);
+            self.notify_node(node, number, LEFT);
         }
         for ticket in self.all_tickets() {
             let why = "an earlier response was rolled back".to_string();
@@ -176,7 +176,7 @@ impl<S: Sock> Client<S> {
     }
 
     /// Whether an earlier response was rolled back. If so, completes the request `token` as not sent.
-    pub(super) fn is_void(&mut self, token: u64) -> bool {
+    pub(super) fn is_rolled_back(&mut self, token: u64) -> bool {
         let void = self.thread.as_ref().is_some_and(|thread| thread.lost);
         if void {
             let why = "an earlier response was rolled back: start over".to_string();

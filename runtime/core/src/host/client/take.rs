@@ -32,9 +32,9 @@ impl<S: Sock> Client<S> {
                         durability: 0,
                         at: self
                             .epoch
-                            .filter(|_| self.numbers_tell_time)
+                            .filter(|_| self.numbers_are_timestamps)
                             .map_or(0, |epoch| (epoch + now).as_micros() as u64),
-                        seat: Default::default(),
+                        slot: Default::default(),
                         extent: Default::default(),
                         from: Dialler::Client(session),
                         to: node as u32,
@@ -45,7 +45,7 @@ impl<S: Sock> Client<S> {
                     };
                     let pressed = self.follows && self.thread.is_none();
                     conn.push(Header { pressed, ..Header::hello(&mut self.handshakes) }, &hello.encode());
-                    remote.phase = Phase::Greeted;
+                    remote.phase = Phase::HelloSent;
                     if conn.flush(None, now).is_err() {
                         return self.broken(node, now);
                     }
@@ -87,7 +87,7 @@ impl<S: Sock> Client<S> {
                 return Ok(());
             };
             match (remote.phase, header.kind) {
-                (Phase::Greeted, Kind::Welcome) => {
+                (Phase::HelloSent, Kind::Welcome) => {
                     conn.sock.verify(node as u32)?;
                     let welcome =
                         Welcome::decode(payload).ok_or(LinkError::violation("malformed handshake"))?;
@@ -96,13 +96,13 @@ impl<S: Sock> Client<S> {
                     continue;
                 }
                 (Phase::Met | Phase::Up, Kind::Directory) => {
-                    let said = Directory::decode(payload, self.layout.nodes())
+                    let received = Directory::decode(payload, self.layout.nodes())
                         .ok_or(LinkError::violation("malformed directory"))?;
                     conn.consume(used);
-                    self.learn(&said, now);
+                    self.learn(&received, now);
                     continue;
                 }
-                (Phase::Greeted, Kind::Directory) => {
+                (Phase::HelloSent, Kind::Directory) => {
                     let placement =
                         Placement::decode(payload).ok_or(LinkError::violation("malformed placement"))?;
                     conn.consume(used);
@@ -148,10 +148,10 @@ impl<S: Sock> Client<S> {
                     }
                     match remote.stream.accept(header.seq, used) {
                         Accept::New => {
-                            let rests = conn.dependencies()?;
+                            let dependencies = conn.dependencies()?;
                             if let Some(payload) = remote.stream.whole(&header, payload) {
                                 let payload = payload.into_owned();
-                                self.add_dependencies(node, rests);
+                                self.add_dependencies(node, dependencies);
                                 self.replies(self.window_of(node as u32), &payload, now)?;
                             }
                         }
@@ -252,10 +252,10 @@ impl<S: Sock> Client<S> {
 
     fn prefer(&mut self, tag: u16, node: u32) {
         let role = self.kinds[usize::from(tag)].as_ref().expect("a known request").role;
-        let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
-        if seat.role == role {
+        let position = self.layout.position(NodeIndex(node)).expect("a known node");
+        if position.role == role {
             let window = self.window_of(node);
-            self.windows[window].preferred[usize::from(role)] = seat.instance;
+            self.windows[window].preferred[usize::from(role)] = position.instance;
         }
     }
 
@@ -264,7 +264,7 @@ impl<S: Sock> Client<S> {
     fn redirected(&mut self, mut ticket: Ticket, instance: u32, now: Duration) {
         let Some(pending) = self.pending_mut(ticket) else { return };
         let (tag, asked, resend) = (pending.tag, pending.node, pending.resend);
-        self.tell(ticket, HEARD);
+        self.notify(ticket, HEARD);
         if !resend {
             ticket = self.renumber(ticket);
         }

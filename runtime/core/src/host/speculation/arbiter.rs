@@ -1,18 +1,18 @@
 //! Fencing under speculative durability: lets the other nodes continue without the WAL tail of a silent node.
 //!
-//! One node is the fencing coordinator, or *arbiter*. The others report their durable WAL positions to it, and no
-//! record is committed until the arbiter has acknowledged it. The arbiter can therefore end a silent node's WAL at its
-//! last report at any time, without contradicting a response. The decision (a *cut*) is durable in the arbiter's own
-//! WAL before it is announced. To the other nodes, the fenced node has crashed and lost its later records. When the
-//! fenced node returns and learns of the cut, it discards those records and restarts.
+//! One node is the fencing coordinator. The others report their durable WAL positions to it, and no
+//! record is committed until the coordinator has acknowledged it. The coordinator can therefore end a silent node's WAL
+//! at its last report at any time, without contradicting a response. The decision (a *cut*) is durable in the
+//! coordinator's own WAL before it is announced. To the other nodes, the fenced node has crashed and lost its later
+//! records. When the fenced node returns and learns of the cut, it discards those records and restarts.
 //!
 //! - A node with a hung disk blocks others as a silent node does. It asks to be fenced by sending an empty report.
-//! - A restarted arbiter fences only nodes that have reported to it since, because only those nodes know what its
+//! - A restarted coordinator fences only nodes that have reported to it since, because only those nodes know what its
 //!   previous incarnation acknowledged. It also does not know whether fenced nodes have returned, because returns are
 //!   not logged.
-//! - An arbiter that was replaced while it was partitioned has fenced all other nodes, and may announce that to a node
-//!   that is unaware of the replacement. So no node ever discards acknowledged records, whichever node announces the
-//!   cut.
+//! - A fencing coordinator that was replaced while it was partitioned has fenced all other nodes, and may announce that
+//!   to a node that is unaware of the replacement. So no node ever discards acknowledged records, whichever node
+//!   announces the cut.
 //! - A node that leaves permanently records the end of its own WAL in the [directory](crate::session::directory).
 
 use super::{Speculation, about, read};
@@ -47,20 +47,20 @@ pub enum Breach {
     Void,
     /// The node accepts results of calls that it made in a state that was rolled back.
     Answers,
-    /// The node ignores that it was fenced. As the arbiter, it acknowledges reports from fenced incarnations.
+    /// The node ignores that it was fenced. As the coordinator, it acknowledges reports from fenced incarnations.
     Stale,
     /// The node treats the WAL position of a peer's new incarnation as that of the old one.
     Mixed,
 }
 
-/// A node's fencing state, both as a reporting node and as the arbiter.
-pub(in crate::host) struct Arbiter {
-    /// The arbiter, if there is one. `decides` is true if it is this node.
+/// A node's fencing state, both as a reporting node and as the coordinator.
+pub(in crate::host) struct Fencing {
+    /// The coordinator, if there is one. `decides` is true if it is this node.
     node: Option<u32>,
     pub decides: bool,
     /// The fencing timeout: a node that is silent for this long is fenced.
     after: Duration,
-    /// The last record of this WAL that the arbiter has acknowledged in this incarnation.
+    /// The last record of this WAL that the coordinator has acknowledged in this incarnation.
     vouched: Option<u64>,
     /// The last record known to be acknowledged in any incarnation.
     pub kept: u64,
@@ -68,31 +68,32 @@ pub(in crate::host) struct Arbiter {
     misled: BTreeMap<u32, Option<u64>>,
     /// The record after which this node was fenced.
     pub ends_at: Option<u64>,
-    /// Others may consider this node fenced, but it has nothing to discard. It must tell the arbiter where its earlier
-    /// incarnations ended.
+    /// Others may consider this node fenced, but it has nothing to discard. It must tell the coordinator where its
+    /// earlier incarnations ended.
     explains: bool,
-    /// The arbiter believes in a refuted cut, and must adopt this node's incarnation ends instead.
+    /// The coordinator believes in a refuted cut, and must adopt this node's incarnation ends instead.
     corrects: bool,
     /// Since when this node's disk has had pending writes, and the durable position at that time.
     busy: Option<(Duration, u64)>,
     /// Nodes that have asked to be fenced.
     stuck: BTreeSet<u32>,
-    /// Nodes whose current incarnation has reported to this incarnation of the arbiter, and when each was last heard.
+    /// Nodes whose current incarnation has reported to this incarnation of the coordinator, and when each was last
+    /// heard.
     heard: BTreeMap<u32, Duration>,
     /// Fenced nodes that do not know it yet. For those in `pending`, the decision is not yet durable.
     cuts: BTreeMap<u32, WalStatus>,
     pending: Vec<u32>,
-    /// The cuts known only from the arbiter's WAL. Those nodes may have returned and written more.
+    /// The cuts known only from the coordinator's WAL. Those nodes may have returned and written more.
     recalled: BTreeSet<u32>,
     /// By node: how often this incarnation has fenced it, and when it last did.
     times: BTreeMap<u32, (u64, Duration)>,
 }
 
-impl Arbiter {
-    pub fn new(me: u32, nodes: &[bool], cut_off: Option<Duration>) -> Arbiter {
+impl Fencing {
+    pub fn new(me: u32, nodes: &[bool], cut_off: Option<Duration>) -> Fencing {
         let first = nodes.iter().position(|&speculates| speculates).map(|first| first as u32);
         let node = cut_off.and(first);
-        Arbiter {
+        Fencing {
             node,
             decides: node == Some(me),
             after: cut_off.unwrap_or(Duration::MAX),
@@ -116,7 +117,7 @@ impl Arbiter {
         self.node
     }
 
-    /// The arbiter that must acknowledge this node's WAL, if there is one and it is another node.
+    /// The coordinator that must acknowledge this node's WAL, if there is one and it is another node.
     pub fn other(&self) -> Option<u32> {
         self.node.filter(|_| !self.decides)
     }
@@ -142,33 +143,33 @@ impl Arbiter {
         self.stuck.contains(&node)
     }
 
-    /// Whether the arbiter has yet to acknowledge this incarnation. Until then, no peer may learn of this WAL.
+    /// Whether the coordinator has yet to acknowledge this incarnation. Until then, no peer may learn of this WAL.
     pub fn is_unheard(&self) -> bool {
         self.other().is_some() && self.vouched.is_none()
     }
 
-    /// Returns the arbiter if `record` is durable and lacks only the arbiter's acknowledgement.
+    /// Returns the coordinator if `record` is durable and lacks only the coordinator's acknowledgement.
     pub fn awaited(&self, record: u64, on_disk: u64) -> Option<u32> {
         self.other().filter(|_| record <= on_disk && self.vouched.is_none_or(|upto| record > upto))
     }
 
-    /// Handles a statement about this node's own WAL, whose actual state is `own`. Returns whether it is the arbiter's
-    /// first acknowledgement in this incarnation.
-    pub fn own(&mut self, mut own: WalStatus, said: &WalStatus) -> bool {
+    /// Handles a statement about this node's own WAL, whose actual state is `own`. Returns whether it is the
+    /// coordinator's first acknowledgement in this incarnation.
+    pub fn own(&mut self, mut own: WalStatus, reported: &WalStatus) -> bool {
         if self.other().is_none() {
             return false;
         }
-        own.stable = u64::MAX;
-        // Any peer may forward incarnation ends. Only the arbiter sends a statement without them.
-        if !said.ends.is_empty() {
-            self.ends_at = said.cuts(&own).into_iter().chain(self.ends_at).min();
+        own.durable = u64::MAX;
+        // Any peer may forward incarnation ends. Only the coordinator sends a statement without them.
+        if !reported.ends.is_empty() {
+            self.ends_at = reported.cuts(&own).into_iter().chain(self.ends_at).min();
             self.explains = true;
             return false;
         }
         let before = self.vouched;
-        if said.incarnation == own.incarnation {
-            self.vouched = before.max(Some(said.stable));
-            self.kept = self.kept.max(said.stable);
+        if reported.incarnation == own.incarnation {
+            self.vouched = before.max(Some(reported.durable));
+            self.kept = self.kept.max(reported.durable);
         }
         before.is_none() && self.vouched.is_some()
     }
@@ -188,22 +189,22 @@ impl Arbiter {
 }
 
 impl Speculation {
-    /// Whether `said` would cut this node's WAL before acknowledged records, which clients may have observed.
-    pub fn is_refuted(&self, said: &WalStatus) -> bool {
-        said.cuts(&self.known[self.me as usize]).is_some_and(|record| record < self.arbiter.kept)
+    /// Whether `reported` would cut this node's WAL before acknowledged records, which clients may have observed.
+    pub fn is_refuted(&self, reported: &WalStatus) -> bool {
+        reported.cuts(&self.known[self.me as usize]).is_some_and(|record| record < self.fencing.kept)
     }
 
-    /// Whether this node's arbiter was ever replaced.
-    pub fn had_other_arbiter(&self) -> bool {
-        let ends = self.arbiter.other().map_or(&[][..], |arbiter| &self.known[arbiter as usize].ends);
+    /// Whether this node's coordinator was ever replaced.
+    pub fn had_other_coordinator(&self) -> bool {
+        let ends = self.fencing.other().map_or(&[][..], |coordinator| &self.known[coordinator as usize].ends);
         ends.iter().any(|(_, record)| *record == ALL_RECORDS)
     }
 
-    /// Encodes this node's report to the arbiter.
+    /// Encodes this node's report to the coordinator.
     pub fn report(&self, ends: bool) -> Vec<u8> {
         let own = &self.known[self.me as usize];
         let ends = if ends { own.ends.clone() } else { Vec::new() };
-        about(self.me, &WalStatus { incarnation: own.incarnation, stable: self.on_disk, ends })
+        about(self.me, &WalStatus { incarnation: own.incarnation, durable: self.on_disk, ends })
     }
 
     /// Handles a report from `peer`. Returns the response, if there is one.
@@ -214,40 +215,44 @@ impl Speculation {
         now: Duration,
     ) -> Result<Option<Vec<u8>>, WireError> {
         if report.is_empty() {
-            self.arbiter.stuck.insert(peer);
+            self.fencing.stuck.insert(peer);
             return Ok(None);
         }
-        let (node, said) = read(report)?;
+        let (node, reported) = read(report)?;
         if node != peer {
             return Err(WireError::Invalid("the report of another node"));
         }
-        if self.arbiter.pending.contains(&peer) {
+        if self.fencing.pending.contains(&peer) {
             return Ok(None); // the peer learns of the cut once it is durable
         }
-        let vouches = |said: &WalStatus| about(peer, &WalStatus { ends: Vec::new(), ..said.clone() });
+        let vouches = |reported: &WalStatus| about(peer, &WalStatus { ends: Vec::new(), ..reported.clone() });
         // A WAL position does not show whether the node knows of the cut, since its WAL may not have reached the cut
         // yet.
-        let unaware = said.ends.is_empty() && self.arbiter.cuts.contains_key(&peer);
-        if unaware || self.known[peer as usize].cuts(&said).is_some() {
+        let unaware = reported.ends.is_empty() && self.fencing.cuts.contains_key(&peer);
+        if unaware || self.known[peer as usize].cuts(&reported).is_some() {
             let known = &self.known[peer as usize];
-            return Ok(Some(if self.breaks(Breach::Stale) { vouches(&said) } else { about(peer, known) }));
+            return Ok(Some(if self.breaks(Breach::Stale) {
+                vouches(&reported)
+            } else {
+                about(peer, known)
+            }));
         }
-        self.arbiter.cuts.remove(&peer);
-        self.arbiter.stuck.remove(&peer);
-        self.learn(peer, said);
-        self.arbiter.heard.insert(peer, now);
+        self.fencing.cuts.remove(&peer);
+        self.fencing.stuck.remove(&peer);
+        self.learn(peer, reported);
+        self.fencing.heard.insert(peer, now);
         Ok(Some(vouches(&self.known[peer as usize])))
     }
 
     /// Decides to fence `node`. The decision is pending until it is durable.
     fn cut_off(&mut self, node: u32) {
-        let WalStatus { incarnation, stable, ends } = &self.known[node as usize];
-        let (mut ends, next, stable) = (ends.clone(), incarnation + 1, *stable);
-        push_end(&mut ends, *incarnation, stable);
-        self.arbiter.cuts.insert(node, WalStatus { incarnation: next, stable: 0, ends });
-        self.arbiter.heard.remove(&node);
-        self.arbiter.recalled.remove(&node);
-        self.arbiter.pending.push(node);
+        let WalStatus { incarnation, durable, ends } = &self.known[node as usize];
+        let (mut ends, next, durable) = (ends.clone(), incarnation + 1, *durable);
+        push_end(&mut ends, *incarnation, durable);
+        self.fencing.cuts.insert(node, WalStatus { incarnation: next, durable: 0, ends });
+        self.fencing.heard.remove(&node);
+        self.fencing.recalled.remove(&node);
+        self.fencing.pending.push(node);
         self.ends.writes = true;
     }
 
@@ -258,51 +263,51 @@ impl Speculation {
             // These ends say nothing about later incarnations, although a move may have ended some.
             if let Some(&(last, _)) = ends.last().filter(|_| node != self.me) {
                 self.left[node as usize] = ends.clone();
-                self.learn(node, WalStatus { incarnation: last.saturating_add(1), stable: 0, ends });
+                self.learn(node, WalStatus { incarnation: last.saturating_add(1), durable: 0, ends });
             }
         }
     }
 
-    /// Reports the durable position `on_disk` to the arbiter, if there is one. Returns the last record that is both
+    /// Reports the durable position `on_disk` to the coordinator, if there is one. Returns the last record that is both
     /// durable and acknowledged.
     pub fn acknowledged<S: Sock>(&mut self, on_disk: u64, net: &mut Network<S>) -> u64 {
         let grew = std::mem::replace(&mut self.on_disk, on_disk) < on_disk;
-        let Some(arbiter) = self.arbiter.other() else { return on_disk };
-        let corrects = std::mem::take(&mut self.arbiter.corrects);
-        let explains = std::mem::take(&mut self.arbiter.explains) || corrects;
+        let Some(coordinator) = self.fencing.other() else { return on_disk };
+        let corrects = std::mem::take(&mut self.fencing.corrects);
+        let explains = std::mem::take(&mut self.fencing.explains) || corrects;
         if (grew || explains) && !self.ends.on_trial {
             let report = self.report(explains);
             if corrects {
-                net.notify(arbiter, Kind::Stable, &report);
+                net.notify(coordinator, Kind::Durable, &report);
             }
-            net.notify(arbiter, Kind::Report, &report);
+            net.notify(coordinator, Kind::Report, &report);
         }
-        self.arbiter.vouched.unwrap_or(0).min(on_disk)
+        self.fencing.vouched.unwrap_or(0).min(on_disk)
     }
 
-    /// On the arbiter: fences the peers that have been silent for too long, or whose disks hang. A decision takes effect
-    /// once it is durable. On another node: asks to be fenced if its disk has made no progress for as long.
+    /// On the coordinator: fences the peers that have been silent for too long, or whose disks hang. A decision takes
+    /// effect once it is durable. On another node: asks to be fenced if its disk has made no progress for as long.
     pub fn fence_silent<S: Sock>(&mut self, members: &Membership, clock: &Clock, net: &mut Network<S>) {
-        let (now, timeout) = (clock.now(), self.arbiter.after);
+        let (now, timeout) = (clock.now(), self.fencing.after);
         let has_expired = |since: Duration| now.saturating_sub(since.max(clock.resumed_at())) >= timeout;
-        if let Some(arbiter) = self.arbiter.other() {
-            let same = self.arbiter.busy.filter(|(_, upto)| *upto == self.on_disk);
-            self.arbiter.busy = (self.written > self.on_disk).then(|| same.unwrap_or((now, self.on_disk)));
-            if self.arbiter.busy.is_some_and(|(since, _)| has_expired(since)) {
-                net.notify(arbiter, Kind::Report, &[]);
+        if let Some(coordinator) = self.fencing.other() {
+            let same = self.fencing.busy.filter(|(_, upto)| *upto == self.on_disk);
+            self.fencing.busy = (self.written > self.on_disk).then(|| same.unwrap_or((now, self.on_disk)));
+            if self.fencing.busy.is_some_and(|(since, _)| has_expired(since)) {
+                net.notify(coordinator, Kind::Report, &[]);
             }
         }
-        if !self.arbiter.decides {
+        if !self.fencing.decides {
             return;
         }
         for peer in net.peers.numbers() {
-            let Some(last) = self.arbiter.heard.get_mut(&peer) else { continue };
+            let Some(last) = self.fencing.heard.get_mut(&peer) else { continue };
             // Only the known incarnation counts as heard. A later one unblocks no peer until it reports, and may crash
             // repeatedly before that.
-            if net.peers[peer].life.incarnation == self.known[peer as usize].incarnation {
+            if net.peers[peer].last_known.incarnation == self.known[peer as usize].incarnation {
                 *last = net.heard_at(peer);
             }
-            if (has_expired(*last) || self.arbiter.is_stuck(peer)) && !members.is_absent(peer) {
+            if (has_expired(*last) || self.fencing.is_stuck(peer)) && !members.is_absent(peer) {
                 self.cut_off(peer);
             }
         }
@@ -311,12 +316,12 @@ impl Speculation {
     /// Applies the fencing decisions that have become durable, and returns their number.
     pub fn apply_cuts(&mut self, durable: u64, now: Duration) -> u64 {
         let mut count = 0;
-        while self.ends.are_durable(durable) && !self.arbiter.pending.is_empty() {
-            let arbiter = &mut self.arbiter;
-            let node = arbiter.pending.remove(0);
-            let (cut, times) = (arbiter.cuts[&node].clone(), arbiter.times.entry(node).or_default());
+        while self.ends.are_durable(durable) && !self.fencing.pending.is_empty() {
+            let fencing = &mut self.fencing;
+            let node = fencing.pending.remove(0);
+            let (cut, times) = (fencing.cuts[&node].clone(), fencing.times.entry(node).or_default());
             *times = (times.0 + 1, now);
-            let why = if arbiter.is_stuck(node) { "its disk hangs" } else { "it is silent" };
+            let why = if fencing.is_stuck(node) { "its disk hangs" } else { "it is silent" };
             let record = cut.end(cut.incarnation - 1);
             self.learn(node, cut);
             // The WAL already contains this end.
@@ -332,20 +337,20 @@ impl Speculation {
     }
 
     /// Handles a peer that believes in a refuted cut. Only a later incarnation of this node can say where the
-    /// incarnation really ended: first to the arbiter, and to all peers once the arbiter has acknowledged it.
-    pub(super) fn refute(&mut self, peer: u32, boot: Option<u64>, said: &WalStatus) {
-        if said.incarnation <= self.known[self.me as usize].incarnation {
-            self.arbiter.corrects |= self.arbiter.other() == Some(peer);
-        } else if self.arbiter.misled.insert(peer, boot) != Some(boot) {
+    /// incarnation really ended: first to the coordinator, and to all peers once the coordinator has acknowledged it.
+    pub(super) fn refute(&mut self, peer: u32, boot: Option<u64>, reported: &WalStatus) {
+        if reported.incarnation <= self.known[self.me as usize].incarnation {
+            self.fencing.corrects |= self.fencing.other() == Some(peer);
+        } else if self.fencing.misled.insert(peer, boot) != Some(boot) {
             tracing::error!(node = %self.name(self.me), "{} {MISLED}", self.name(peer));
         }
     }
 
     /// Warnings about peers that wrongly consider this node fenced, and about repeatedly fenced nodes.
     pub fn warnings(&self, peers: &Peers, members: &Membership, now: Duration) -> Vec<String> {
-        let misled = self.arbiter.misled.iter();
+        let misled = self.fencing.misled.iter();
         let misled = misled.filter(|&(&peer, &boot)| peers[peer].boot == boot && !members.is_absent(peer));
-        let repeated = self.arbiter.times.iter();
+        let repeated = self.fencing.times.iter();
         let repeated = repeated
             .filter(|&(&node, &(times, at))| times > 1 && now < at + LATELY && !members.is_absent(node));
         let repeated = repeated.map(|(&node, _)| {
@@ -362,15 +367,15 @@ impl Speculation {
     /// Permanently removes `node`, whose WAL others may depend on. The node itself must say where its WAL ends, unless
     /// it was fenced.
     pub fn remove(&self, node: u32, members: &mut Membership, clock_ms: u64) -> Result<(), MembershipError> {
-        let (name, arbiter) = (self.name(node), &self.arbiter);
-        if arbiter.node == Some(node) {
+        let (name, fencing) = (self.name(node), &self.fencing);
+        if fencing.node == Some(node) {
             return Err(MembershipError::FencingCoordinator(name.to_string()));
         }
         if node == self.me {
             members.begin_leaving();
             return Ok(());
         }
-        if let Some(cut) = arbiter.cuts.get(&node).filter(|_| arbiter.has_cut_off(node)) {
+        if let Some(cut) = fencing.cuts.get(&node).filter(|_| fencing.has_cut_off(node)) {
             members.vacate(node, cut.ends.clone(), clock_ms);
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! Where the incarnations of nodes have ended in their WALs. That decides which records are lost, so all nodes must agree
-//! on it, whatever happens to any one data directory.
+//! Where the incarnations of nodes have ended in their WALs. That decides which records are lost, so all nodes must
+//! agree on it, whatever happens to any one data directory.
 //!
 //! A restarted node announces nothing about its WAL until its peers have accepted its data directory. An old copy looks
 //! like a WAL that a crash has truncated, and a peer that believed it would roll back acknowledged writes.
@@ -31,12 +31,13 @@ const TRIAL: Duration = LAST_BACKOFF.saturating_mul(2);
 pub(in crate::host) struct Ends {
     /// Some peers that could refuse this node's data directory have not met it yet.
     pub on_trial: bool,
-    /// The nodes with a new end. That includes this node when its trial ends, or the arbiter first acknowledges it.
+    /// The nodes with a new end. That includes this node when its trial ends, or the fencing coordinator first
+    /// acknowledges it.
     pub(super) unannounced: BTreeSet<u32>,
     /// The record that holds all ends of other nodes, and whether a newer one is needed.
     noted: u64,
     pub(super) writes: bool,
-    /// The position up to which the arbiter has acknowledged this WAL, according to that record.
+    /// The position up to which the fencing coordinator has acknowledged this WAL, according to that record.
     kept: u64,
     /// The record that a snapshot waits for, or `None` for the next one. Newer ones may come faster than fsyncs.
     awaited: Option<u64>,
@@ -52,7 +53,7 @@ impl Ends {
 impl Speculation {
     /// Whether no peer may learn of this node's WAL yet.
     pub fn is_unheard(&self) -> bool {
-        self.ends.on_trial || self.arbiter.is_unheard()
+        self.ends.on_trial || self.fencing.is_unheard()
     }
 
     /// Whether this node was replaced, and may not have announced that yet. Until then it drops messages that depend on
@@ -62,19 +63,19 @@ impl Speculation {
         self.is_unheard() && own.ends.iter().any(|&(upto, _)| own.is_replaced(upto))
     }
 
-    /// Restores from this node's WAL the ends of other nodes, and the arbiter's last acknowledgement.
+    /// Restores from this node's WAL the ends of other nodes, and the fencing coordinator's last acknowledgement.
     pub(super) fn recall(&mut self, notes: &[(String, Vec<u8>)]) {
         for (name, statement) in notes {
-            let Ok((number, said)) = read(statement) else { continue };
+            let Ok((number, reported)) = read(statement) else { continue };
             if name == self.name(self.me) {
-                self.arbiter.kept = self.arbiter.kept.max(said.stable);
+                self.fencing.kept = self.fencing.kept.max(reported.durable);
             }
             // Nodes have other numbers after a deployment has grown or shrunk.
             let same = |node: &u32| if name.is_empty() { *node == number } else { self.name(*node) == name };
             let Some(node) = self.others().find(same) else { continue };
             // This node may have crashed before it rolled back.
-            self.learn(node, said.clone());
-            self.arbiter.recall(node, said);
+            self.learn(node, reported.clone());
+            self.fencing.recall(node, reported);
         }
         self.ends.writes = false;
     }
@@ -90,23 +91,24 @@ impl Speculation {
             return;
         }
         for node in self.others() {
-            let known = self.arbiter.pending(node).unwrap_or(&self.known[node as usize]);
+            let known = self.fencing.pending(node).unwrap_or(&self.known[node as usize]);
             if !known.ends.is_empty() {
                 push_note(record, &Note::Ends(self.name(node).into(), about(node, known)));
             }
         }
-        if self.had_other_arbiter() {
-            self.ends.kept = self.arbiter.kept;
-            let kept = WalStatus { stable: self.arbiter.kept, ..WalStatus::default() };
+        if self.had_other_coordinator() {
+            self.ends.kept = self.fencing.kept;
+            let kept = WalStatus { durable: self.fencing.kept, ..WalStatus::default() };
             push_note(record, &Note::Ends(self.name(self.me).into(), about(self.me, &kept)));
         }
-        (self.ends.noted, self.wanted) = (number, number);
+        (self.ends.noted, self.requested) = (number, number);
         self.ends.awaited.get_or_insert(number);
     }
 
-    /// Asks for a record of the arbiter's last acknowledgement, if a cut by a replaced arbiter may yet turn up.
+    /// Asks for a record of the fencing coordinator's last acknowledgement, if a cut by a replaced fencing coordinator
+    /// may yet turn up.
     pub(super) fn note_kept(&mut self, changed: u64) {
-        self.ends.writes |= self.ends.kept < self.arbiter.kept.min(changed) && self.had_other_arbiter();
+        self.ends.writes |= self.ends.kept < self.fencing.kept.min(changed) && self.had_other_coordinator();
     }
 
     /// Whether the WAL still holds all ends when a snapshot replaces the records up to `record`.
@@ -126,14 +128,14 @@ impl Speculation {
         if !self.with(peer) {
             return;
         }
-        link.conn.push(Header::side(Kind::Stable), &self.position(durable, true));
+        link.conn.push(Header::side(Kind::Durable), &self.position(durable, true));
         for node in self.others() {
             let known = &self.known[node as usize];
             if !known.ends.is_empty() {
-                link.conn.push(Header::side(Kind::Stable), &about(node, known));
+                link.conn.push(Header::side(Kind::Durable), &about(node, known));
             }
         }
-        if self.arbiter.other() == Some(peer) && !self.ends.on_trial {
+        if self.fencing.other() == Some(peer) && !self.ends.on_trial {
             link.conn.push(Header::side(Kind::Report), &self.report(true));
         }
     }
@@ -147,26 +149,26 @@ impl Speculation {
         members: &Membership,
         peers: &mut Peers,
     ) -> Result<(), WireError> {
-        let (node, said) = read(payload)?;
+        let (node, reported) = read(payload)?;
         if !peers.numbers().contains(&node) {
             return Err(WireError::Invalid("a node that there is not"));
         }
         // Other nodes may have accepted a data directory that this node would refuse.
         let last = peers.last_incarnation(node, members.directory());
-        let refused = last.filter(|_| !said.ends.is_empty()).is_some_and(|life| {
-            let began = Extent::of(&said.ends);
-            let since = if said.incarnation == life.incarnation { said.stable } else { 0 };
-            Extent { record: began.record.max(since), ..began }.lacks(life.stable)
+        let refused = last.filter(|_| !reported.ends.is_empty()).is_some_and(|last_known| {
+            let began = Extent::of(&reported.ends);
+            let since = if reported.incarnation == last_known.incarnation { reported.durable } else { 0 };
+            Extent { record: began.record.max(since), ..began }.lacks(last_known.durable)
         });
-        if refused || node == self.me && self.breaks(Breach::Stale) && !said.ends.is_empty() {
+        if refused || node == self.me && self.breaks(Breach::Stale) && !reported.ends.is_empty() {
             return Ok(());
         }
         if node != self.me {
-            self.learn(node, said);
+            self.learn(node, reported);
             self.remember_position(node, peers);
-        } else if config.extent != Extent::default() && self.is_refuted(&said) {
-            self.refute(from, peers[from].boot, &said);
-        } else if self.arbiter.own(self.known[node as usize].clone(), &said) {
+        } else if config.extent != Extent::default() && self.is_refuted(&reported) {
+            self.refute(from, peers[from].boot, &reported);
+        } else if self.fencing.own(self.known[node as usize].clone(), &reported) {
             // The only news about a node's own WAL is whether other nodes may depend on it.
             self.ends.unannounced.insert(node);
         }
@@ -175,9 +177,9 @@ impl Speculation {
 
     /// Requires every later data directory of `node` to hold the records that it has reported as durable.
     pub fn remember_position(&self, node: u32, peers: &mut Peers) {
-        let (known, life) = (&self.known[node as usize], &mut peers[node].life);
-        if known.incarnation == life.incarnation {
-            life.stable.record = life.stable.record.max(known.stable);
+        let (known, last_known) = (&self.known[node as usize], &mut peers[node].last_known);
+        if known.incarnation == last_known.incarnation {
+            last_known.durable.record = last_known.durable.record.max(known.durable);
         }
     }
 
@@ -193,15 +195,15 @@ impl Speculation {
         if self.ends.on_trial && (members.has_met_all() || timed_out()) {
             self.ends.on_trial = false;
             self.ends.unannounced.insert(self.me);
-            if let Some(arbiter) = self.arbiter.other() {
-                net.notify(arbiter, Kind::Report, &self.report(true));
+            if let Some(coordinator) = self.fencing.other() {
+                net.notify(coordinator, Kind::Report, &self.report(true));
             }
         }
         while let Some(node) = self.ends.unannounced.pop_first() {
             let own = node == self.me;
             let statement =
                 if own { self.position(durable, true) } else { about(node, &self.known[node as usize]) };
-            self.others().for_each(|peer| _ = net.notify(peer, Kind::Stable, &statement));
+            self.others().for_each(|peer| _ = net.notify(peer, Kind::Durable, &statement));
             // Responses to speculating clients have waited for this announcement.
             for slot in net.clients.slots() {
                 if own && net.clients.get(slot).is_some() {

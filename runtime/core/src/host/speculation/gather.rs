@@ -2,8 +2,8 @@
 //!
 //! A request that arrives during an fsync waits for that one and for its own. If its fsync starts at once, the clients
 //! of the first group come back during it, and wait twice in turn: the two groups never merge. So on a slow disk a node
-//! waits briefly for the next demand after an fsync, as in anticipatory disk scheduling (Iyer and Druschel 2001). If none
-//! comes, it tries less and less often. A wrong guess costs only time.
+//! waits briefly for the next demand after an fsync, as in anticipatory disk scheduling (Iyer and Druschel 2001). If
+//! none comes, it tries less and less often. A wrong guess costs only time.
 
 use std::time::Duration;
 
@@ -35,22 +35,22 @@ impl Gather {
 
     /// Called in every round without an fsync in flight, with the last unsynced record that something waits for.
     /// Returns whether an fsync starts.
-    pub fn starts(&mut self, wanted: Option<u64>, now: Duration) -> bool {
+    pub fn starts(&mut self, requested: Option<u64>, now: Duration) -> bool {
         let took = self.started.take().map(|started| now.saturating_sub(started));
-        let Some(wanted) = wanted else { return false };
+        let Some(requested) = requested else { return false };
         if let Some(took) = took.filter(|took| *took >= SLOW) {
             match self.skips.checked_sub(1) {
                 Some(skips) => self.skips = skips,
-                None => self.wait = Some((now + self.longest_wait.min(took / 2), wanted)),
+                None => self.wait = Some((now + self.longest_wait.min(took / 2), requested)),
             }
         }
         if let Some((until, before)) = self.wait {
-            if wanted == before && now < until {
+            if requested == before && now < until {
                 return false;
             }
             self.backoff =
-                if wanted > before { self.backoff / 2 } else { MOST_SKIPS.min(2 * self.backoff + 1) };
-            self.skips = if wanted > before { 0 } else { self.backoff };
+                if requested > before { self.backoff / 2 } else { MOST_SKIPS.min(2 * self.backoff + 1) };
+            self.skips = if requested > before { 0 } else { self.backoff };
         }
         (self.wait, self.started) = (None, Some(now));
         true

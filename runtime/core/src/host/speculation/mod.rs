@@ -35,7 +35,7 @@ use crate::session::frame::{Header, Kind};
 use crate::session::points::{Barrier, Point, Points, Verdict, WalStatus, push_head};
 use crate::wire::{Reader, WireError, put_varint};
 use ahead::Ahead;
-use arbiter::Arbiter;
+use arbiter::Fencing;
 use ends::Ends;
 use gather::Gather;
 use journal::Journal;
@@ -80,7 +80,7 @@ pub(super) struct Speculation {
     /// By node: where the WALs of the earlier holders of its member slot ended.
     left: Vec<Vec<(u64, u64)>>,
     pub ends: Ends,
-    pub arbiter: Arbiter,
+    pub fencing: Fencing,
     /// The records of other nodes that the state depends on, and that may still be lost.
     pub on: Points,
     /// An incarnation has ended, so a rollback may be due.
@@ -98,7 +98,7 @@ pub(super) struct Speculation {
     /// By node: the incarnation and the last record that it was asked for.
     asked: Vec<(u64, u64)>,
     /// The last record that something waits for, the last whose fsync has started, and the last whose fsync has ended.
-    wanted: u64,
+    requested: u64,
     written: u64,
     on_disk: u64,
     pub ahead: Ahead,
@@ -109,8 +109,9 @@ pub(super) struct Speculation {
     settle_at: Option<Duration>,
     every: Duration,
     turn: usize,
-    /// What is settled then: this node's last record, unless an fsync was running, and the dependencies, both as of when
-    /// that time was set. Under load they are durable by then, and an fsync for later ones would delay awaited ones.
+    /// What is settled then: this node's last record, unless an fsync was running, and the dependencies, both as of
+    /// when that time was set. Under load they are durable by then, and an fsync for later ones would delay awaited
+    /// ones.
     unsettled: (u64, Points),
     /// The WAL's last record has dependencies.
     unsure: bool,
@@ -135,7 +136,7 @@ impl Speculation {
         let Config { me, incarnation, .. } = *config;
         let SpeculationConfig { nodes, ends, mut past, every, cut_off, breach } = speculates;
         let recorded_ends = past.iter().flat_map(|past| past.ends.clone()).collect::<Vec<_>>();
-        let arbiter = Arbiter::new(me, &nodes, cut_off);
+        let fencing = Fencing::new(me, &nodes, cut_off);
         let mut on = Points::default();
         past.iter().flat_map(|past| &past.records).for_each(|(_, points)| on.unite(points));
         let unsure = !on.is_empty();
@@ -145,17 +146,17 @@ impl Speculation {
         }
         let mut known = vec![WalStatus::default(); nodes.len()];
         // This node's state includes all records of its current incarnation, so they are no dependencies of it.
-        known[me as usize] = WalStatus { incarnation, stable: u64::MAX, ends };
+        known[me as usize] = WalStatus { incarnation, durable: u64::MAX, ends };
         let journal = Journal::new(me, nodes.len(), node, past, last);
         let mut speculation = Speculation {
             me,
             names: config.names.clone(),
             left: vec![Vec::new(); nodes.len()],
             ends: Ends::default(),
-            arbiter,
+            fencing,
             waits: vec![(0, 0); nodes.len()],
             asked: vec![(0, 0); nodes.len()],
-            wanted: 0,
+            requested: 0,
             written: last,
             on_disk: last,
             ahead: Ahead::default(),
@@ -227,7 +228,8 @@ impl Speculation {
         incarnation.saturating_add(1) < self.known[peer as usize].incarnation
     }
 
-    /// Periodically asks for a record that says that the state is certain, or how far the arbiter has acknowledged it.
+    /// Periodically asks for a record that says that the state is certain, or how far the fencing coordinator has
+    /// acknowledged it.
     pub fn note_progress(&mut self, changed: u64) {
         self.assures = self.unsure && self.on.is_empty();
         self.note_kept(changed);
@@ -244,7 +246,7 @@ impl Speculation {
 
     /// At a graceful shutdown in a certain state: records that, so that the WAL can be opened without the other nodes.
     pub fn seal(&mut self, durability: &mut Durability, outside: &mut impl Environment) {
-        self.settled = self.arbiter.other().map(|_| durability.appended());
+        self.settled = self.fencing.other().map(|_| durability.appended());
         if std::mem::take(&mut self.unsure) {
             durability.append_empty(outside);
         }
@@ -267,23 +269,25 @@ impl Speculation {
     }
 
     /// Merges a statement about another node's WAL.
-    fn learn(&mut self, node: u32, said: WalStatus) {
+    fn learn(&mut self, node: u32, reported: WalStatus) {
         for (node, late) in std::mem::take(&mut self.mixed) {
             self.doubt |= self.known[node as usize].hear(late);
         }
         let known = &mut self.known[node as usize];
-        if known.incarnation < said.incarnation && !said.ends.is_empty() {
+        if known.incarnation < reported.incarnation && !reported.ends.is_empty() {
             self.ends.unannounced.insert(node);
             self.ends.writes = true;
         }
-        if self.breach == Some(Breach::Mixed) && 0 < known.incarnation && known.incarnation < said.incarnation
+        if self.breach == Some(Breach::Mixed)
+            && 0 < known.incarnation
+            && known.incarnation < reported.incarnation
         {
-            known.stable = said.stable;
-            self.mixed.push((node, said));
+            known.durable = reported.durable;
+            self.mixed.push((node, reported));
         } else {
-            if known.hear(said) {
+            if known.hear(reported) {
                 self.doubt = true;
-                self.arbiter.has_ended(node);
+                self.fencing.has_ended(node);
             }
             known.follow(&self.left[node as usize]);
         }
@@ -297,7 +301,8 @@ impl Speculation {
         self.on = on;
     }
 
-    /// The open dependencies of a frame, from its header. `None` if one is lost, so that the frame counts as never sent.
+    /// The open dependencies of a frame, from its header. `None` if one is lost, so that the frame counts as never
+    /// sent.
     pub fn dependencies(
         &self,
         from: u32,
@@ -367,7 +372,7 @@ impl Speculation {
             self.journal.round(round, durability.appended());
         }
         if self.ahead.round(durability.changed()) {
-            self.wanted = self.wanted.max(durability.changed());
+            self.requested = self.requested.max(durability.changed());
         }
         net.peers.each_dirty(|peer, stream| {
             if self.with(peer) {
@@ -388,7 +393,7 @@ impl Speculation {
         }
         let WalStatus { incarnation, ends: all, .. } = &self.known[self.me as usize];
         let ends = if ends { all.clone() } else { Vec::new() };
-        about(self.me, &WalStatus { incarnation: *incarnation, stable: durable, ends })
+        about(self.me, &WalStatus { incarnation: *incarnation, durable, ends })
     }
 
     /// Handles a peer's question about records that it depends on, and returns the statements that are known now. The
@@ -402,7 +407,7 @@ impl Speculation {
             let Some(known) = self.known.get(point.node as usize) else { continue };
             if is_urgent && (point.node, point.incarnation) == (self.me, known.incarnation) {
                 self.ahead.asked(point.record);
-                self.wanted = point.record.max(self.wanted);
+                self.requested = point.record.max(self.requested);
             }
             if point.node != self.me {
                 if self.verdict(point) != Verdict::Open {
@@ -424,13 +429,13 @@ impl Speculation {
             let (waits, sent) = self.waits[peer as usize];
             if waits > sent && durable > sent {
                 self.waits[peer as usize].1 = durable;
-                net.notify(peer, Kind::Stable, &self.position(durable, false));
+                net.notify(peer, Kind::Durable, &self.position(durable, false));
             }
         }
     }
 
-    /// Handles a client that announces that it speculates, or asks whether records are certain. Returns the response, if
-    /// there is one already.
+    /// Handles a client that announces that it speculates, or asks whether records are certain. Returns the response,
+    /// if there is one already.
     pub fn on_barrier<S: Sock>(
         &mut self,
         slot: usize,
@@ -484,7 +489,8 @@ impl Speculation {
         };
         let verdict = |point: &Point| match (point.node, point.incarnation) == (self.me, own) {
             true if point.record > durable => Verdict::Open,
-            // The arbiter may yet end an earlier incarnation before its last record, or peers may refuse this directory.
+            // The fencing coordinator may yet end an earlier incarnation before its last record, or peers may refuse
+            // this directory.
             _ if point.node == self.me && self.is_unheard() => Verdict::Open,
             // Nodes keep what they took from an incarnation whose data directory is lost, but clients get no guarantee.
             _ if is_replaced(point) => Verdict::Lost,
@@ -500,9 +506,9 @@ impl Speculation {
             self.barriers.iter().filter(|(.., since)| *since + LONG < now).map(|(_, barrier, _)| &barrier.on);
         let points = held.into_iter().chain(asked).flat_map(|on| on.iter());
         let open = points.filter(|point| point.node != self.me && self.verdict(point) == Verdict::Open);
-        let arbiter =
-            durability.oldest_held().and_then(|(_, record)| self.arbiter.awaited(record, self.on_disk));
-        open.map(|point| point.node).chain(arbiter).collect()
+        let coordinator =
+            durability.oldest_held().and_then(|(_, record)| self.fencing.awaited(record, self.on_disk));
+        open.map(|point| point.node).chain(coordinator).collect()
     }
 
     /// Requests the fsyncs for this node's `record` and for the dependencies of its state.
@@ -514,11 +520,11 @@ impl Speculation {
 
     /// Requests the fsyncs for this node's `record`, and for the records `on`.
     fn wait_for<S: Sock>(&mut self, record: u64, on: &Points, net: &mut Network<S>) {
-        self.wanted = self.wanted.max(record);
+        self.requested = self.requested.max(record);
         for &point in on.iter() {
             let last = (point.incarnation, point.record);
             if point.node == self.me {
-                self.wanted = self.wanted.max(point.record);
+                self.requested = self.requested.max(point.record);
             } else if self.verdict(&point) == Verdict::Open && self.asked[point.node as usize] < last {
                 let mut question = Vec::new();
                 Points::from(point).encode(&mut question);
@@ -549,10 +555,10 @@ impl Speculation {
     ) {
         let due = self.settle_at.is_some_and(|at| at <= now);
         if due {
-            self.wanted = self.wanted.max(self.unsettled.0);
+            self.requested = self.requested.max(self.unsettled.0);
         }
-        let wanted = Some(self.wanted.min(appended)).filter(|wanted| self.written < *wanted);
-        if self.written <= self.on_disk && self.gather.starts(wanted, now) {
+        let requested = Some(self.requested.min(appended)).filter(|requested| self.written < *requested);
+        if self.written <= self.on_disk && self.gather.starts(requested, now) {
             self.written = appended;
             outside.sync();
         }

@@ -19,7 +19,7 @@ impl<O: Environment> Host<O> {
     fn may_roll_back(&self) -> bool {
         self.speculation.as_ref().is_some_and(|speculation| {
             let unacknowledged = self.durability.changed() > self.durability.durable();
-            !speculation.on.is_empty() || speculation.arbiter.other().is_some() && unacknowledged
+            !speculation.on.is_empty() || speculation.fencing.other().is_some() && unacknowledged
         })
     }
 
@@ -57,7 +57,7 @@ impl<O: Environment> Host<O> {
         self.durability.discard_round();
         self.tracer.take_spans();
         let (on, own) =
-            (speculation.on.clone(), speculation.arbiter.other().map_or(0, |_| self.durability.changed()));
+            (speculation.on.clone(), speculation.fencing.other().map_or(0, |_| self.durability.changed()));
         let cut = speculation.journal.last_round();
         let result = self.roll_back(&mut speculation, cut);
         speculation.wait_for(own, &on, &mut self.net);
@@ -70,10 +70,10 @@ impl<O: Environment> Host<O> {
     #[inline(never)]
     pub(in crate::host) fn handle_losses<L: HostObserver>(
         &mut self,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
         let Some(mut speculation) = self.speculation.take() else { return Ok(()) };
-        let result = self.apply_verdicts(&mut speculation, look);
+        let result = self.apply_verdicts(&mut speculation, observer);
         self.speculation = Some(speculation);
         result
     }
@@ -81,9 +81,9 @@ impl<O: Environment> Host<O> {
     fn apply_verdicts<L: HostObserver>(
         &mut self,
         speculation: &mut Speculation,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
-        if let Some(record) = speculation.arbiter.ends_at {
+        if let Some(record) = speculation.fencing.ends_at {
             return Err(Exit::CutOff { record });
         }
         let doubt = std::mem::take(&mut speculation.doubt);
@@ -95,7 +95,7 @@ impl<O: Environment> Host<O> {
                 "another node lost changes that this node's state depends on: rolling back to the state before them"
             );
             self.counters.undone += 1;
-            look.undone(self.roll_back(speculation, cut)?);
+            observer.undone(self.roll_back(speculation, cut)?);
         }
         // A broken rule is a fault if its state has become certain. If that state is rolled back, so is the fault.
         let Some((broken, on, own)) = speculation.broken.take() else { return Ok(()) };
@@ -141,7 +141,7 @@ impl<O: Environment> Host<O> {
     pub(in crate::host) fn redeliver<L: HostObserver>(
         &mut self,
         now_ms: u64,
-        look: &mut L,
+        observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
         let Some(speculation) = &mut self.speculation else { return Ok(()) };
         let mut retaken = std::mem::take(&mut speculation.journal.retaken);
@@ -150,13 +150,14 @@ impl<O: Environment> Host<O> {
                 on.retain(|point| speculation.verdict(point) != Verdict::Certain);
                 on.iter().all(|point| speculation.verdict(point) == Verdict::Open)
             });
-            // A round is one record, and is rolled back whole. So its first macro-step depends on the last one's inputs.
+            // A round is one record, and is rolled back whole. So its first macro-step depends on the last one's
+            // inputs.
             step.iter().for_each(|(_, on)| speculation.on.unite(on));
         }
         // Each step stays in the journal until its turn, since an earlier tick may break a rule.
         speculation.journal.retaken = retaken;
         // The inbox may hold `start`, which comes first.
-        self.macro_steps(now_ms, look)?;
+        self.macro_steps(now_ms, observer)?;
         while let Some(step) = self.speculation.as_mut().and_then(|s| s.journal.retaken.pop_front()) {
             for (taken, on) in step {
                 let delivered = match taken {
@@ -165,7 +166,7 @@ impl<O: Environment> Host<O> {
                 };
                 delivered.expect("the input was decoded before");
             }
-            self.macro_steps(now_ms, look)?;
+            self.macro_steps(now_ms, observer)?;
         }
         Ok(())
     }
