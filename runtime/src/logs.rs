@@ -65,11 +65,16 @@ enum Entry {
     Flush(SyncSender<()>),
 }
 
+/// A filter does not have the syntax of `RUST_LOG`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct FilterError(#[source] tracing_subscriber::filter::ParseError);
+
 /// Starts logging this process's events and panics, unless a global subscriber is already set.
 ///
 /// `filter` has the syntax of `RUST_LOG`, such as `info` or `warn,anabranch=debug`. Fails if it cannot be parsed.
-pub fn start(format: LogFormat, filter: &str) -> Result<(), String> {
-    let filter = filter.parse::<Targets>().map_err(|error| error.to_string())?;
+pub fn start(format: LogFormat, filter: &str) -> Result<(), FilterError> {
+    let filter = filter.parse::<Targets>().map_err(FilterError)?;
     let out = Box::new(|line| print(Stream::Error, line));
     if tracing::subscriber::set_global_default(Lines { format, filter, out }).is_err() {
         return Ok(());
@@ -251,8 +256,8 @@ mod tests {
             tracing::info!(target: "noise", "hidden");
         };
         let text = logged(LogFormat::Text, "info,noise=warn", log);
-        let said: Vec<&str> = text.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
-        assert_eq!(said, ["WARN  a.1: no answer:; silent peer=b.0 tries=3\n"]);
+        let messages: Vec<&str> = text.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
+        assert_eq!(messages, ["WARN  a.1: no answer:; silent peer=b.0 tries=3\n"]);
         let json = logged(LogFormat::Json, "info,noise=warn", log).concat();
         let json: Value = serde_json::from_str(&json).expect("one object");
         let fields = ["node", "level", "message", "peer", "tries"].map(|name| json[name].as_str());

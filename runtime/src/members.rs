@@ -27,7 +27,7 @@ pub enum Change {
 }
 
 /// Why a change was not made.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     /// The deployment does not allow the change. The message says what to do.
     Impossible(String),
@@ -57,7 +57,6 @@ impl fmt::Display for ChangeError {
         }
     }
 }
-impl std::error::Error for ChangeError {}
 
 /// A node that does not respond within this time counts as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -99,8 +98,8 @@ impl<'a> Survey<'a> {
             survey.deployment.follow(&survey.directory);
             // If no node responded, try the empty slots too: all initial members may have left.
             let nobody = !tried.is_empty() && survey.answers.values().all(Result::is_err);
-            let seats = (0..deployment.layout().nodes()).map(NodeIndex);
-            let asked = seats.filter(|node| nobody || !survey.directory.is_absent(node.0));
+            let slots = (0..deployment.layout().nodes()).map(NodeIndex);
+            let asked = slots.filter(|node| nobody || !survey.directory.is_absent(node.0));
             let nodes: Vec<NodeIndex> =
                 asked.filter(|&node| tried.insert((node, survey.address(node)))).collect();
             if nodes.is_empty() {
@@ -248,7 +247,9 @@ impl<'a> Survey<'a> {
             self.parts(node).into_iter().flat_map(|part| self.fellows(part)).collect();
         let layout = self.deployment.layout();
         let counts = |other: &NodeIndex| {
-            members.zip(layout.seat(*other)).is_none_or(|(members, seat)| members.contains(&seat.instance))
+            members
+                .zip(layout.position(*other))
+                .is_none_or(|(members, position)| members.contains(&position.instance))
         };
         fellows.into_iter().filter(counts).find_map(|other| {
             let name = self.deployment.node_name(other);
@@ -267,8 +268,11 @@ impl<'a> Survey<'a> {
     /// from them.
     pub fn down_together(&self, node: NodeIndex) -> Option<String> {
         let (layout, own) = (self.deployment.layout(), self.instance(node));
-        let is_only =
-            |node| layout.seat(node).is_some_and(|seat| layout.roles[usize::from(seat.role)].instances == 1);
+        let is_only = |node| {
+            layout
+                .position(node)
+                .is_some_and(|position| layout.roles[usize::from(position.role)].instances == 1)
+        };
         let mut down = self.away(node).into_iter().filter(|other| !own.contains(other));
         let other = down.find(|&other| !self.is_stopped() && (is_only(node) || is_only(other)))?;
         Some(format!(
@@ -282,11 +286,11 @@ impl<'a> Survey<'a> {
     /// majority. `members` are the protocol's voting members, if it tracks them.
     pub fn lacks_majority(&self, node: NodeIndex, members: Option<&[u32]>) -> Option<(usize, usize)> {
         let layout = self.deployment.layout();
-        let seat = |node| layout.seat(node).expect("a node of the layout");
-        let role = seat(node).role;
-        let others = self.fellows(node).into_iter().map(|other| seat(other).instance);
+        let position = |node| layout.position(node).expect("a node of the layout");
+        let role = position(node).role;
+        let others = self.fellows(node).into_iter().map(|other| position(other).instance);
         let (others, all) = match members {
-            Some(members) if members.contains(&seat(node).instance) => {
+            Some(members) if members.contains(&position(node).instance) => {
                 (others.filter(|other| members.contains(other)).count(), members.len())
             }
             None if self.protocol.role(role).uses_majority => {
@@ -315,7 +319,7 @@ impl<'a> Survey<'a> {
                 || self.is_unheard(other, node)
         };
         let layout = self.deployment.layout();
-        let role = |node: &NodeIndex| layout.seat(*node).map(|seat| seat.role);
+        let role = |node: &NodeIndex| layout.position(*node).map(|position| position.role);
         let mut roles = others.chunk_by(|one, other| role(one) == role(other));
         !troubled(DISK) && roles.all(|role| 2 * role.iter().filter(cut).count() <= role.len())
     }
@@ -347,7 +351,7 @@ impl<'a> Survey<'a> {
     /// The other members with the same role and partition as `node`.
     fn fellows(&self, node: NodeIndex) -> Vec<NodeIndex> {
         let layout = self.deployment.layout();
-        let part = |node| layout.seat(node).map(|seat| (seat.role, seat.partition));
+        let part = |node| layout.position(node).map(|position| (position.role, position.partition));
         self.present().filter(|&other| other != node && part(other) == part(node)).collect()
     }
 
@@ -400,7 +404,7 @@ impl<'a> Survey<'a> {
         if self.is_done(node, change) {
             return Ok(());
         }
-        self.allows(node, change).and_then(|()| self.spares(node, change)).map_err(ChangeError::Impossible)
+        self.allows(node, change).and_then(|()| self.spares(node, change))
     }
 
     /// Fails unless every majority of `node`'s role contains another node that is reachable.
@@ -426,24 +430,30 @@ impl<'a> Survey<'a> {
     /// Moves a node whose state is in the log service, while no node is running. The node announces the move when it
     /// starts.
     pub fn move_offline(mut self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
-        self.allows(node, Change::Move(address)).map_err(ChangeError::Impossible)?;
+        self.allows(node, Change::Move(address))?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.directory.set(node.0, Some(address), 0, now.as_millis() as u64);
         self.place(node, address, &self.directory.change_of(node.0))
     }
 
     /// Allows a node whose state is in the log service to start only at `address`.
-    fn place(&self, node: NodeIndex, address: SocketAddr, untold: &Directory) -> Result<(), ChangeError> {
-        let seat = self.deployment.layout().seat(node).expect("a node of the layout");
-        store::place(&self.deployment, seat, address, untold)
+    fn place(
+        &self,
+        node: NodeIndex,
+        address: SocketAddr,
+        unannounced: &Directory,
+    ) -> Result<(), ChangeError> {
+        let position = self.deployment.layout().position(node).expect("a node of the layout");
+        store::place(&self.deployment, position, address, unannounced)
             .map_err(|error| ChangeError::Unheard(error.to_string()))
     }
 
-    /// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other parts.
+    /// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other
+    /// parts.
     pub fn instance(&self, node: NodeIndex) -> Vec<NodeIndex> {
         let (layout, roles) = (self.deployment.layout(), self.protocol.role_infos());
         let whole = |role: u16| roles[usize::from(role)].whole.unwrap_or(role);
-        let instance = |node| layout.seat(node).map(|seat| (whole(seat.role), seat.instance));
+        let instance = |node| layout.position(node).map(|position| (whole(position.role), position.instance));
         (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()
     }
 
@@ -452,13 +462,13 @@ impl<'a> Survey<'a> {
         self.answers.values().all(Result::is_err)
     }
 
-    /// Makes a change, and waits up to `patience` until all reachable nodes know of it. Returns the nodes that do not
+    /// Makes a change, and waits up to `timeout` until all reachable nodes know of it. Returns the nodes that do not
     /// know yet, which learn of it when they reconnect.
     pub fn change(
         mut self,
         node: NodeIndex,
         change: Change,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Vec<NodeIndex>, ChangeError> {
         if change == Change::Remove {
             self.watch();
@@ -472,8 +482,8 @@ impl<'a> Survey<'a> {
         if self.is_done(node, change) {
             return Ok(self.away(node));
         }
-        // If peers may depend on the node's WAL, only the node can report where it ends, or the arbiter if the node was
-        // fenced.
+        // If peers may depend on the node's WAL, only the node can report where it ends, or the fencing coordinator if
+        // the node was fenced.
         let speculates = self.deployment.speculates(self.protocol);
         let retires = change == Change::Remove && speculates[node.0 as usize];
         let fellows = self.fellows(node);
@@ -490,27 +500,27 @@ impl<'a> Survey<'a> {
             // Concurrent commands for one role pick the same node, which serialises them.
             deciders.sort_by_key(|&other| (!self.works(other, node), fellows.contains(&other)));
         }
-        let mut told = Err(QueryError::Declined("no node that can decide the change is reachable".into()));
+        let mut outcome = Err(QueryError::Declined("no node that can decide the change is reachable".into()));
         for decider in deciders {
             // A node whose disk hangs would apply the change at some unknown later time.
             if !self.writes(decider) {
                 continue;
             }
             let Some(Ok((control, _))) = self.answers.get_mut(&decider) else { continue };
-            told = control.set_member_slot(node, address, stays);
+            outcome = control.set_member_slot(node, address, stays);
             // Only some nodes can decide a speculating node's removal, so try the next.
-            if told.is_ok() || !retires {
+            if outcome.is_ok() || !retires {
                 break;
             }
         }
         let mut late = self.away(node);
-        told.map_err(|error| match error {
+        outcome.map_err(|error| match error {
             QueryError::Declined(why) => ChangeError::Unheard(why),
             _ => ChangeError::Pending,
         })?;
 
         let before = self.directory.version(node.0);
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         let mut known = false;
         let peers = BTreeSet::from_iter(self.peers(node));
         for (other, answer) in self.answers.into_iter().filter(|(other, _)| peers.contains(other)) {
@@ -537,31 +547,31 @@ impl<'a> Survey<'a> {
     }
 
     /// Checks that a change is valid for the current membership.
-    fn allows(&self, node: NodeIndex, change: Change) -> Result<(), String> {
+    fn allows(&self, node: NodeIndex, change: Change) -> Result<(), ChangeError> {
         let Survey { protocol, deployment, directory, .. } = self;
         let name = deployment.node_name(node);
         match (change, directory.is_absent(node.0)) {
             (Change::Add(_), false) => {
-                return Err(format!(
+                return impossible(format!(
                     "{name} is already a member, at another address\n  \
                      help: to change its address, use `member move`; to add another node, its role needs \
                      a `spare` instance in the deployment file"
                 ));
             }
             (Change::Move(_), true) => {
-                return Err(format!("{name} is not a member\n  help: add it with `member add`"));
+                return impossible(format!("{name} is not a member\n  help: add it with `member add`"));
             }
             (Change::Add(address) | Change::Move(address), _) => {
-                deployment.exposes(address).map_or(Ok(()), Err)?;
+                deployment.exposes(address).map_or(Ok(()), impossible)?;
                 let has_it =
                     self.present().find(|&other| other != node && self.address(other) == Some(address));
                 let Some(other) = has_it else { return Ok(()) };
-                return Err(format!("{address} is the address of {}", deployment.node_name(other)));
+                return impossible(format!("{address} is the address of {}", deployment.node_name(other)));
             }
             (Change::Remove, _) => {}
         }
         let layout = deployment.layout();
-        let role = layout.seat(node).expect("a node of the layout").role;
+        let role = layout.position(node).expect("a node of the layout").role;
         let instances = layout.roles[usize::from(role)].instances;
         let partitions = layout.roles[usize::from(role)].partitions;
         let first = layout.first(role);
@@ -575,7 +585,7 @@ impl<'a> Survey<'a> {
             false if rest == 0 => "one",
             _ => return Ok(()),
         };
-        Err(format!(
+        impossible(format!(
             "without {name} there would be {rest} of {instances} instances, and the protocol needs \
              {needs}\n  \
              help: add another instance first, or move this one with `member move`"
@@ -583,7 +593,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Checks that the other nodes can continue without the process that a change stops.
-    fn spares(&self, node: NodeIndex, change: Change) -> Result<(), String> {
+    fn spares(&self, node: NodeIndex, change: Change) -> Result<(), ChangeError> {
         let name = self.deployment.node_name(node);
         let mut peers = self.present().filter_map(|other| self.stats(other)).flat_map(|stats| &stats.peers);
         let heard = peers.any(|peer| {
@@ -592,15 +602,15 @@ impl<'a> Survey<'a> {
         let is_whole = |other| self.parts(other).into_iter().all(|part| self.runs(part));
         match change {
             Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {
-                Err(self.alone(node))
+                impossible(self.alone(node))
             }
             // A healthy counterpart for each part is not enough: they may belong to different instances.
-            Change::Remove if !self.fellows(node).into_iter().any(is_whole) => Err(format!(
+            Change::Remove if !self.fellows(node).into_iter().any(is_whole) => impossible(format!(
                 "{name} was not removed: no other instance of its role is running with all its parts\n  \
                  help: fix the problems that `status` reports"
             )),
             // Only the protocol knows whether the node is needed, so leave stopping it to the operator.
-            Change::Move(_) if self.runs(node) || heard => Err(format!(
+            Change::Move(_) if self.runs(node) || heard => impossible(format!(
                 "{name} is still running\n  \
                  help: check with `status` that the other nodes can work without it, stop it, and then \
                  move it"
@@ -608,4 +618,8 @@ impl<'a> Survey<'a> {
             _ => Ok(()),
         }
     }
+}
+
+fn impossible(why: String) -> Result<(), ChangeError> {
+    Err(ChangeError::Impossible(why))
 }

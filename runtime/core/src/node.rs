@@ -19,6 +19,14 @@ use crate::wire::{Reader, WireError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// An address names an instance that the [`Layout`] does not have.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("there is no {address}: the deployment has {instances}, counted from 0")]
+pub struct UnknownNode {
+    address: String,
+    instances: u32,
+}
+
 /// How many instances and partitions each role has; numbers all nodes densely from 0.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Layout {
@@ -64,13 +72,13 @@ impl Layout {
     pub fn first(&self, role: u16) -> u32 {
         self.roles[..usize::from(role)].iter().map(|r| r.instances * r.partitions).sum()
     }
-    /// The index of the node at `seat`.
-    pub fn index(&self, seat: NodePosition) -> NodeIndex {
-        let partitions = self.roles[usize::from(seat.role)].partitions;
-        NodeIndex(self.first(seat.role) + seat.instance * partitions + seat.partition)
+    /// The index of the node at `position`.
+    pub fn index(&self, position: NodePosition) -> NodeIndex {
+        let partitions = self.roles[usize::from(position.role)].partitions;
+        NodeIndex(self.first(position.role) + position.instance * partitions + position.partition)
     }
     /// The position of the node with `index`, or `None` if the index is out of range.
-    pub fn seat(&self, index: NodeIndex) -> Option<NodePosition> {
+    pub fn position(&self, index: NodeIndex) -> Option<NodePosition> {
         let mut rest = index.0;
         for (role, size) in self.roles.iter().enumerate() {
             let nodes = size.instances * size.partitions;
@@ -83,13 +91,11 @@ impl Layout {
         None
     }
     /// Checks that every address in `value` names an existing instance. `roles` gives the role names for the error.
-    pub fn has_all(&self, value: &Value, roles: &[&str]) -> Result<(), String> {
+    pub fn has_all(&self, value: &Value, roles: &[&str]) -> Result<(), UnknownNode> {
         match value {
             Value::Addr(role, instance) => match self.roles[usize::from(*role)].instances {
                 n if *instance < n => Ok(()),
-                n => {
-                    Err(format!("there is no {}: the deployment has {n}, counted from 0", value.named(roles)))
-                }
+                instances => Err(UnknownNode { address: value.named(roles), instances }),
             },
             Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => {
                 items.iter().try_for_each(|item| self.has_all(item, roles))
@@ -98,11 +104,12 @@ impl Layout {
             _ => Ok(()),
         }
     }
-    /// The name of the node at `seat`, such as `participant.2`. It includes the partition only if there are several.
-    pub fn seat_name(&self, role: &str, seat: NodePosition) -> String {
-        match self.roles[usize::from(seat.role)].partitions {
-            1 => format!("{role}.{}", seat.instance),
-            _ => format!("{role}.{}.{}", seat.instance, seat.partition),
+    /// The name of the node at `position`, such as `participant.2`. It includes the partition only if there are
+    /// several.
+    pub fn node_name(&self, role: &str, position: NodePosition) -> String {
+        match self.roles[usize::from(position.role)].partitions {
+            1 => format!("{role}.{}", position.instance),
+            _ => format!("{role}.{}.{}", position.instance, position.partition),
         }
     }
 }
@@ -129,7 +136,7 @@ pub struct Setup {
     /// The whole deployment's layout.
     pub layout: Arc<Layout>,
     /// Which node this is.
-    pub seat: NodePosition,
+    pub position: NodePosition,
     /// Deployment parameters by name; absent ones take their default. Integers given for a `Duration` are milliseconds.
     pub params: BTreeMap<String, Value>,
     /// Starts at 1 and increases with each restart. It is the argument of `start`.
@@ -142,10 +149,10 @@ pub struct Setup {
 
 impl Setup {
     /// The setup for a node's first incarnation, with default parameters.
-    pub fn first(layout: Arc<Layout>, seat: NodePosition) -> Setup {
+    pub fn first(layout: Arc<Layout>, position: NodePosition) -> Setup {
         Setup {
             layout,
-            seat,
+            position,
             params: BTreeMap::new(),
             incarnation: 1,
             replaced: false,
@@ -254,18 +261,12 @@ pub struct TimerRow {
 }
 
 /// A violated invariant of the program. The node must stop.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Broken {
     /// Describes the violation in the protocol's terms, and names the rules by file and line.
     pub message: String,
 }
-
-impl std::fmt::Display for Broken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-impl std::error::Error for Broken {}
 
 /// One instance of a role, or one partition of an instance.
 pub trait Node: Send {
@@ -310,8 +311,8 @@ pub trait Node: Send {
     fn restore(&mut self, snapshot: SnapshotChunks) -> Result<(), WireError> {
         self.replay(&mut Reader::new(&snapshot.whole()))
     }
-    /// For [`SnapshotChunks::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is not such
-    /// a part.
+    /// For [`SnapshotChunks::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is
+    /// not such a part.
     fn load_part(&mut self, _tag: u64, _part: &Part) -> bool {
         false
     }
@@ -359,8 +360,8 @@ pub trait Node: Send {
     /// At most `most` rows of a relation, after the first `skip`. The order is arbitrary, but fixed until the next
     /// tick. Skipped rows cost almost nothing.
     fn some_rows(&self, relation: &str, skip: usize, most: usize) -> Option<Vec<Value>>;
-    /// Facts of the last tick, for comparison with an interpreter: every event and state relation that has rows, by name,
-    /// as it was at the tick's fixpoint. Only kept when [`Node::trace`] was called.
+    /// Facts of the last tick, for comparison with an interpreter: every event and state relation that has rows, by
+    /// name, as it was at the tick's fixpoint. Only kept when [`Node::trace`] was called.
     fn facts(&self) -> BTreeMap<&'static str, Vec<Value>>;
     /// Starts or stops keeping [`Node::facts`].
     fn trace(&mut self, on: bool);
@@ -455,9 +456,11 @@ pub fn shard_of(node: NodeIndex, shards: u32) -> u32 {
 pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
     let mut groups: BTreeMap<(u16, u32), Vec<NodeIndex>> = BTreeMap::new();
     for node in (0..layout.nodes()).map(NodeIndex) {
-        let Some(seat) = layout.seat(node) else { continue };
-        let Some(role) = roles.get(usize::from(seat.role)).filter(|role| role.shares_fate) else { continue };
-        groups.entry((role.whole.unwrap_or(seat.role), seat.instance)).or_default().push(node);
+        let Some(position) = layout.position(node) else { continue };
+        let Some(role) = roles.get(usize::from(position.role)).filter(|role| role.shares_fate) else {
+            continue;
+        };
+        groups.entry((role.whole.unwrap_or(position.role), position.instance)).or_default().push(node);
     }
     let mut groups: Vec<_> = groups.into_values().filter(|group| group.len() > 1).collect();
     groups.sort();
@@ -526,7 +529,7 @@ pub struct Env {
     /// The layout.
     pub layout: Arc<Layout>,
     /// The node's position, which gives the value of `me`.
-    pub seat: NodePosition,
+    pub position: NodePosition,
     /// All parameters, defaults filled in.
     pub params: BTreeMap<String, Value>,
 }

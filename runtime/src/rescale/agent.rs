@@ -4,7 +4,7 @@
 //! node can start while the directory `rescaling` exists.
 
 use super::directories::{Directories, remove, sync};
-use super::error::{RescaleError, Result, refused, unwritten};
+use super::error::{RescaleError, Result, refused, storage_error};
 use super::export::{Chunk, export};
 use super::import::Target;
 use super::journal::{Journal, Phase};
@@ -151,7 +151,7 @@ impl<'a> Agent<'a> {
             Step::Import { plan, old, new } => report = self.import(&plan, old, new)?,
             other => self.advance(other).map_err(|error| match error.downcast() {
                 Ok(known) => *known,
-                Err(error) => unwritten(self.data_dir.display())(error),
+                Err(error) => storage_error(self.data_dir.display())(error),
             })?,
         }
         Ok((report, Vec::new()))
@@ -160,9 +160,9 @@ impl<'a> Agent<'a> {
     fn lock(&mut self) -> Result<()> {
         if self.lock.is_none() {
             let opened = fs::create_dir_all(&self.data_dir).and_then(|()| File::open(&self.data_dir));
-            let (folder, began) = (opened.map_err(unwritten(self.data_dir.display()))?, Instant::now());
+            let (dir, began) = (opened.map_err(storage_error(self.data_dir.display()))?, Instant::now());
             // Not every file system can lock a directory.
-            while matches!(folder.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            while matches!(dir.try_lock(), Err(fs::TryLockError::WouldBlock)) {
                 if began.elapsed() > LOCK_TIMEOUT {
                     return refused(format!(
                         "another `anabranch rescale` is running in {}",
@@ -171,14 +171,14 @@ impl<'a> Agent<'a> {
                 }
                 std::thread::sleep(Duration::from_millis(20));
             }
-            self.lock = Some(folder);
+            self.lock = Some(dir);
         }
         Ok(())
     }
 
     fn target(&self, node: &str) -> Target<'a> {
-        let seat = self.deployment.find_seat(node).expect("the plan names nodes of the new deployment");
-        Target { protocol: self.protocol, deployment: self.deployment, seat }
+        let position = self.deployment.find_node(node).expect("the plan names nodes of the new deployment");
+        Target { protocol: self.protocol, deployment: self.deployment, position }
     }
 
     fn state(&self) -> Result<Report> {
@@ -201,7 +201,7 @@ impl<'a> Agent<'a> {
         let directories = Directories { deployment: self.deployment, data_dir: &self.data_dir };
         let (mut report, mut chunks) = (Report::default(), by_target(std::mem::take(&mut self.chunks)));
         for (node, chunks) in &chunks {
-            let role = &self.deployment.roles[usize::from(self.target(node).seat.role)].name;
+            let role = &self.deployment.roles[usize::from(self.target(node).position.role)].name;
             *report.moved.entry(role.clone()).or_default() +=
                 chunks.iter().map(|chunk| chunk.moved).sum::<usize>();
         }
@@ -209,7 +209,7 @@ impl<'a> Agent<'a> {
             return refused("the journal is gone".into());
         };
         journal.enter(Phase::Frozen, &self.data_dir)?;
-        remove(&directories.staged("")).map_err(unwritten(self.data_dir.display()))?;
+        remove(&directories.staged("")).map_err(storage_error(self.data_dir.display()))?;
         // A node that has left gets no data directory, and is listed so that it must be replaced before it rejoins.
         let members = Vec::from_iter(new.iter().filter(|node| plan.targets.contains_key(*node)).cloned());
         let work = members.iter().map(|node| (node, chunks.remove(node).unwrap_or_default())).collect();
@@ -226,9 +226,10 @@ impl<'a> Agent<'a> {
         old.extend(Vec::from_iter(new.iter().filter(is_in_the_way).cloned()));
         let is_durable = |role: u16| !Catalog::of(self.protocol, role).is_empty();
         let firsts = positions(self.deployment)
-            .filter(|seat| seat.instance + seat.partition == 0 && is_durable(seat.role));
-        journal.listed =
-            firsts.map(|seat| store::size_line(&self.deployment.roles[usize::from(seat.role)])).collect();
+            .filter(|position| position.instance + position.partition == 0 && is_durable(position.role));
+        journal.listed = firsts
+            .map(|position| store::size_line(&self.deployment.roles[usize::from(position.role)]))
+            .collect();
         journal.listed.extend(new.iter().map(|node| format!("{node} {}", plan.incarnation)));
         (journal.old, journal.new) = (old, members);
         (journal.incarnation, journal.membership) = (plan.incarnation, plan.membership.clone());
@@ -237,7 +238,7 @@ impl<'a> Agent<'a> {
     }
 
     /// Carries out a step that only moves the journal and the directories on. A step that is already done does nothing.
-    fn advance(&self, step: Step) -> std::result::Result<(), Box<dyn std::error::Error>> {
+    fn advance(&self, step: Step) -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let (data_dir, marker) = (&*self.data_dir, self.data_dir.join(RESCALING));
         let directories = Directories { deployment: self.deployment, data_dir };
         let set_frozen = |is_frozen: bool| {

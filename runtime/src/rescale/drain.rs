@@ -36,11 +36,15 @@ pub(crate) struct Drain {
 
 impl Drain {
     /// `None` if the protocol has nothing to drain.
-    pub fn new(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> Option<Drain> {
+    pub fn new(protocol: &dyn Protocol, deployment: &Deployment, position: NodePosition) -> Option<Drain> {
         let logged = Vec::from_iter(protocol.logged.iter().filter(|table| table.purpose.is_in_flight()));
         (!logged.is_empty() && deployment.durability != Durability::Off).then(|| Drain {
-            file: report_file(&deployment.data_dir, &deployment.seat_name(seat)),
-            tables: logged.iter().filter(|table| table.role == seat.role).map(|table| table.name).collect(),
+            file: report_file(&deployment.data_dir, &deployment.node_name(position)),
+            tables: logged
+                .iter()
+                .filter(|table| table.role == position.role)
+                .map(|table| table.name)
+                .collect(),
             next: Duration::ZERO,
             busy: Vec::new(),
             is_draining: false,
@@ -71,8 +75,7 @@ impl Drain {
         // The first report covers an interval without requests. If it cannot be written, the rescale finds the rows
         // after the stop.
         if was_draining && self.is_draining {
-            let new = self.file.with_added_extension("new");
-            let _ = fs::write(&new, report).and_then(|()| fs::rename(new, &self.file));
+            let _ = crate::storage::replace_file(&self.file, &report, false);
         }
     }
 }

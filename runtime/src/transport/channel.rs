@@ -3,16 +3,16 @@
 use super::proof::Handshake;
 use super::tls::{Credentials, Session};
 use crate::deploy::{Deployment, Secret};
-use anabranch_core::host::{Fill, Sock, append_by};
+use anabranch_core::host::{Fill, Sock, WrongPeer, append_by};
 use anabranch_core::session::hello::{Dialler, Refusal};
-use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Why a certificate cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {reason}", .path.display())]
 pub struct TlsError {
     /// The certificate's file.
     pub path: PathBuf,
@@ -26,13 +26,6 @@ impl TlsError {
     }
 }
 
-impl fmt::Display for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path.display(), self.reason)
-    }
-}
-impl std::error::Error for TlsError {}
-
 /// What a process shows to the others. An `insecure` deployment has neither.
 #[derive(Clone)]
 pub(crate) struct Security {
@@ -44,7 +37,7 @@ pub(crate) struct Security {
 impl Security {
     /// Loads the credentials that the deployment requires of `holder`: a node, a client or an operator.
     pub fn new(deployment: &Deployment, holder: Dialler) -> Result<Security, TlsError> {
-        let tls = deployment.tls.as_ref().map(|folder| Credentials::open(deployment, folder, holder));
+        let tls = deployment.tls.as_ref().map(|dir| Credentials::open(deployment, dir, holder));
         let secret = deployment.needs_secret().then(|| deployment.secret.clone());
         Ok(Security { tls: tls.transpose()?.map(Arc::new), secret, holder })
     }
@@ -159,7 +152,7 @@ impl<S: Sock> Sock for Channel<S> {
     fn permits(&self, who: Dialler) -> Result<(), Refusal> {
         self.session.as_ref().map_or(Ok(()), |session| session.permits(who))
     }
-    fn verify(&self, node: u32) -> Result<(), String> {
+    fn verify(&self, node: u32) -> Result<(), WrongPeer> {
         self.session.as_ref().map_or(Ok(()), |session| session.verify(node))
     }
     fn other_end(&self) -> Option<SocketAddr> {

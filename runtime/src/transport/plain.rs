@@ -2,7 +2,7 @@
 
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::Deployment;
-use anabranch_core::host::Sock;
+use anabranch_core::host::{Sock, WrongPeer};
 use anabranch_core::session::hello::{Dialler, Refusal};
 use std::io::{self, IoSlice};
 use std::net::TcpStream;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 pub(super) enum Credentials {}
 
 impl Credentials {
-    pub fn open(_: &Deployment, folder: &Path, _: Dialler) -> Result<Credentials, TlsError> {
+    pub fn open(_: &Deployment, dir: &Path, _: Dialler) -> Result<Credentials, TlsError> {
         let reason = "this program was built without encryption\n  help: in its Cargo.toml, give `anabranch-cli` (or `anabranch`, if it \
                       embeds nodes) the feature `tls`";
-        Err(TlsError::new(folder, reason))
+        Err(TlsError::new(dir, reason))
     }
     pub fn warning(&self) -> Option<String> {
         match *self {}
@@ -43,7 +43,7 @@ impl Session {
     pub fn flush(&mut self, _: &mut impl Sock) -> io::Result<bool> {
         match *self {}
     }
-    pub fn verify(&self, _: u32) -> Result<(), String> {
+    pub fn verify(&self, _: u32) -> Result<(), WrongPeer> {
         match *self {}
     }
     pub fn permits(&self, _: Dialler) -> Result<(), Refusal> {

@@ -1,8 +1,9 @@
 //! Mutual TLS over any non-blocking socket, for encryption and peer authentication.
 //!
 //! A certificate names its holder, such as `participant.2.anabranch`. The connecting side verifies the name of the node
-//! that it dialled; a client does so [after the handshake](any_node). The accepting side compares the certificate's name with the identity in the peer's `Hello`
-//! ([`Session::permits`]). The TLS handshake is internal to this file: reads drive it, and earlier writes wait for it.
+//! that it dialled; a client does so [after the handshake](any_node). The accepting side compares the certificate's
+//! name with the identity in the peer's `Hello` ([`Session::permits`]). The TLS handshake is internal to this file:
+//! reads drive it, and earlier writes wait for it.
 //!
 //! Two TLS features are unused:
 //! - `close_notify`, because frames carry the stream position, so a truncation is always detected.
@@ -12,7 +13,7 @@ mod any_node;
 
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::{Deployment, certificate_name};
-use anabranch_core::host::Sock;
+use anabranch_core::host::{Sock, WrongPeer};
 use anabranch_core::session::hello::{Dialler, Refusal};
 use any_node::AnyNode;
 use rustls::client::{Resumption, verify_server_name};
@@ -69,22 +70,22 @@ impl Credentials {
     }
 
     /// Reads a holder's files, and verifies them as its peers will.
-    pub fn open(deployment: &Deployment, folder: &Path, holder: Dialler) -> Result<Credentials, TlsError> {
+    pub fn open(deployment: &Deployment, dir: &Path, holder: Dialler) -> Result<Credentials, TlsError> {
         let holders = deployment.certificate_holders();
         let name = |holder: &String| {
-            let odd = || TlsError::new(folder, format!("`{holder}` cannot be written into a certificate"));
+            let odd = || TlsError::new(dir, format!("`{holder}` cannot be written into a certificate"));
             ServerName::try_from(certificate_name(holder)).map_err(|_| odd())
         };
         let names = holders.iter().map(name).collect::<Result<Vec<_>, _>>()?;
 
-        let path = folder.join("authority.pem");
+        let path = dir.join("authority.pem");
         let mut authority = RootCertStore::empty();
         for certificate in certificates(&path, &read(&path)?)? {
             authority.add(certificate).map_err(|error| TlsError::new(&path, explain(&error)))?;
         }
         let authority = Arc::new(authority);
 
-        let path = folder.join(format!("{}.pem", holders[place(holder)]));
+        let path = dir.join(format!("{}.pem", holders[place(holder)]));
         let failed = |error: rustls::Error| TlsError::new(&path, explain(&error));
         let text = read(&path)?;
         let own = certificates(&path, &text)?;
@@ -291,13 +292,13 @@ impl Session {
     }
 
     /// Checks that the certificate of a dialled node names `node`.
-    pub fn verify(&self, node: u32) -> Result<(), String> {
+    pub fn verify(&self, node: u32) -> Result<(), WrongPeer> {
         let shown =
             self.tls.peer_certificates().and_then(<[_]>::first).ok_or(rustls::Error::NoCertificatesPresented);
         let name = &self.own.names[place(Dialler::Node(node))];
         shown
             .and_then(|shown| verify_server_name(&ParsedCertificate::try_from(shown)?, name))
-            .map_err(|error| explain(&error))
+            .map_err(|error| WrongPeer(explain(&error)))
     }
 
     /// Checks that the peer's certificate names `who`, the identity that its `Hello` claims.
@@ -349,8 +350,14 @@ impl Write for Blocking {
 
 /// Rewrites a rustls error as a message that says what to do. Returns other errors unchanged.
 fn explained(error: io::Error) -> io::Error {
-    let why = error.get_ref().and_then(|inner| inner.downcast_ref()).map(explain);
-    why.map_or(error, |why| io::Error::new(ErrorKind::InvalidData, why))
+    use rustls::Error::{AlertReceived, InvalidCertificate, NoCertificatesPresented};
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(cause @ (InvalidCertificate(_) | NoCertificatesPresented | AlertReceived(_))) => {
+            io::Error::new(ErrorKind::InvalidData, WrongPeer(explain(cause)))
+        }
+        Some(cause) => io::Error::new(ErrorKind::InvalidData, explain(cause)),
+        None => error,
+    }
 }
 
 fn explain(error: &rustls::Error) -> String {

@@ -55,7 +55,8 @@ impl Clock {
         Clock { now, wall_ms: 0, started_at: now, resumed_at: now, leads, agreed, behind_ms: 0 }
     }
 
-    /// Begins a round, and returns how long the node was paused before it. Rounds are normally at most `interval` apart.
+    /// Begins a round, and returns how long the node was paused before it. Rounds are normally at most `interval`
+    /// apart.
     #[inline]
     pub fn advance(&mut self, now: Duration, wall_ms: u64, interval: Duration) -> Duration {
         let paused = now.saturating_sub(self.now + interval + PROGRESS_TIMEOUT);

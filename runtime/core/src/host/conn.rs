@@ -18,6 +18,11 @@ const LONG_FRAMES: Range<usize> = 64 << 10..2 << 20;
 /// The buffers that one vectored write takes.
 const SLICES: usize = 8;
 
+/// One side of a connection has rejected the other's certificate. The text says why, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct WrongPeer(pub String);
+
 /// A non-blocking socket.
 pub trait Sock {
     /// Reads available bytes. Returns 0 at the end of the stream, and `WouldBlock` if there are none yet.
@@ -39,7 +44,7 @@ pub trait Sock {
         Ok(())
     }
     /// Checks that the other side of an outgoing connection is `node`, if the socket has not required that itself.
-    fn verify(&self, _node: u32) -> Result<(), String> {
+    fn verify(&self, _node: u32) -> Result<(), WrongPeer> {
         Ok(())
     }
     /// The address of the other side, for log output.
@@ -367,7 +372,7 @@ mod tests {
         let lengths = [9, 70_000, 100_000, 0, 5, 300_000, 65_536 - frame::HEADER, 3 << 20, 65_000, 80_000, 1];
         let payloads = Vec::from_iter(lengths.map(|n| Vec::from_iter((0..n).map(|at| (at * 7 + n) as u8))));
         let mut bytes = Vec::new();
-        payloads.iter().for_each(|payload| frame::push(&mut bytes, Header::side(Kind::Tell), payload));
+        payloads.iter().for_each(|payload| frame::push(&mut bytes, Header::side(Kind::QueryReply), payload));
         for at_once in [37, 1448, 70_089, 70_090, 200_000, bytes.len()] {
             let (mut conn, mut taken, mut own) = (Conn::new(Dripping(&bytes, 0), Duration::ZERO), 0, 0);
             while !conn.sock.0.is_empty() {

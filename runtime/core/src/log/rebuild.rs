@@ -9,7 +9,6 @@ use crate::node::{Node, Protocol};
 use crate::session::points::Points;
 use crate::wire::{Reader, WireError, hand_over, put_varint};
 use std::borrow::Cow;
-use std::fmt;
 use std::ops::Range;
 
 /// Moves a tick's durable changes into `record`. All ticks of a round (one turn of the event loop) share one WAL
@@ -31,7 +30,8 @@ pub enum Note {
     /// note is valid even in a rolled-back record.
     ///
     /// - For another node, it gives the last surviving WAL record of each of that node's earlier incarnations.
-    /// - For this node, it gives the last record that the fencing coordinator (the arbiter) has acknowledged.
+    /// - For this node, it gives the last record that the fencing coordinator (the fencing coordinator) has
+    ///   acknowledged.
     Ends(String, Vec<u8>),
 }
 
@@ -50,10 +50,10 @@ pub fn push_note(record: &mut Vec<u8>, note: &Note) {
             bytes.push(2);
             put_varint(*count, &mut bytes);
         }
-        Note::Ends(name, said) => {
+        Note::Ends(name, statement) => {
             bytes.push(4);
             name.encode(&mut bytes);
-            bytes.extend_from_slice(said);
+            bytes.extend_from_slice(statement);
         }
     }
     record.extend_from_slice(&NOTE.to_le_bytes());
@@ -86,7 +86,7 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
 pub(super) struct Parts {
     pub ticks: Vec<Range<usize>>,
     on: Points,
-    void: bool,
+    rolled_back: bool,
 }
 
 /// The contents of the [`Note::Ends`] notes, in order.
@@ -104,11 +104,11 @@ pub(super) fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), W
                     parts.ticks.push(end - changes.len()..end);
                 }
                 Part::Note(Note::On(points)) => parts.on = points,
-                Part::Note(Note::Ends(name, said)) => ends.push((name, said)),
+                Part::Note(Note::Ends(name, statement)) => ends.push((name, statement)),
                 Part::Note(Note::Void(count)) => {
                     let first = all.len().saturating_sub(count as usize);
-                    let void = || Parts { void: true, ..Parts::default() };
-                    all[first..].iter_mut().for_each(|parts| *parts = void());
+                    let rolled_back = || Parts { rolled_back: true, ..Parts::default() };
+                    all[first..].iter_mut().for_each(|parts| *parts = rolled_back());
                 }
             }
         }
@@ -120,7 +120,7 @@ pub(super) fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), W
 /// The length of the committed prefix. A record without dependencies commits all earlier ones, because a dependency is
 /// dropped only once it is durable.
 pub(super) fn certain(records: &[Parts]) -> usize {
-    records.iter().rposition(|parts| parts.on.is_empty() && !parts.void).map_or(0, |last| last + 1)
+    records.iter().rposition(|parts| parts.on.is_empty() && !parts.rolled_back).map_or(0, |last| last + 1)
 }
 
 /// Whether these records contain only notes and rolled-back changes.
@@ -139,41 +139,23 @@ pub struct RecoveredHistory {
 }
 
 /// Why a node cannot start from its WAL.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RebuildError {
     /// The program cannot decode the WAL.
-    Unreadable(WireError),
+    #[error("the WAL does not fit this program: {0}")]
+    Unreadable(#[from] WireError),
     /// Another version of the program wrote the WAL, and its tables are incompatible. Has one message per problem.
+    #[error("another version of the program wrote this data directory, and its rows do not fit:\n  {}", .0.join("\n  "))]
     Changed(Vec<String>),
     /// The WAL depends on records that other nodes may have lost, and the node does not speculate, so it cannot ask
     /// them.
+    #[error(
+        "the node's last changes depend on changes that other nodes may have lost: start the deployment once \
+         more with `durability = \"speculative\"`, for the same roles as before and with the same nodes, and \
+         stop it gracefully"
+    )]
     Uncertain,
 }
-
-impl From<WireError> for RebuildError {
-    fn from(error: WireError) -> RebuildError {
-        RebuildError::Unreadable(error)
-    }
-}
-
-impl fmt::Display for RebuildError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RebuildError::Unreadable(error) => write!(f, "the WAL does not fit this program: {error}"),
-            RebuildError::Changed(problems) => write!(
-                f,
-                "another version of the program wrote this data directory, and its rows do not fit:\n  {}",
-                problems.join("\n  ")
-            ),
-            RebuildError::Uncertain => f.write_str(
-                "the node's last changes depend on changes that other nodes may have lost: start the \
-                 deployment once more with `durability = \"speculative\"`, for the same roles as before \
-                 and with the same nodes, and stop it gracefully",
-            ),
-        }
-    }
-}
-impl std::error::Error for RebuildError {}
 
 impl Recovered {
     /// Whether the last records depend on records that other nodes may have lost.

@@ -38,14 +38,14 @@ impl Version {
     pub fn new(protocol: &dyn Protocol, who: Dialler) -> Version {
         let mut version = Version { fingerprint: protocol.fingerprint(), ..Version::default() };
         // Roles, delivery and routing must agree too. The declaration's text covers them all.
-        let say = |name: &str, declared: &str, rest: String, types: Vec<&Schema>| {
+        let describe = |name: &str, declared: &str, rest: String, types: Vec<&Schema>| {
             let hash = Schema::fingerprint(&format!("{declared}{rest}"), types);
             Exchanged { name: name.to_string(), hash }
         };
         if matches!(who, Dialler::Node(_)) {
             let message = |m: &MessageInfo| {
                 let types = m.columns.iter().map(|(_, schema)| schema).collect();
-                say(m.name, m.declaration, format!("{} {}", m.tag, m.role), types)
+                describe(m.name, m.declaration, format!("{} {}", m.tag, m.role), types)
             };
             // Call results and `gone` notices do not come from other nodes.
             let answers = protocol.calls().into_iter().flat_map(|call| [call.done, call.failed]);
@@ -61,7 +61,7 @@ impl Version {
                 let watched = if r.gone.is_some() { " gone" } else { "" };
                 let rest =
                     format!("{} {} {} {:?} {:?}{watched}", r.tag, r.role, r.resend, r.by, r.answered_by);
-                say(r.name, r.declaration, rest, types)
+                describe(r.name, r.declaration, rest, types)
             };
             version.requests = bounded(protocol.requests().iter().map(request).collect());
         }
