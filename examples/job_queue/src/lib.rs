@@ -79,13 +79,13 @@ anabranch::protocol! {
         known(q, k, _) <- forget_key(q, k);
         event keyed(req, q, k) <= enqueue(req, q, _, _, Some(k));
         event first(q, k => min(req)) <= keyed(req, q, k), !old known(q, k, _);
-        event fresh(req) <= enqueue(req, _, _, _, None);
-        fresh(req) <= first(_, _, req);
-        event make(unique(), req) <= fresh(req);
-        on make(j, req), enqueue(req, q, payload, delay, key) {
+        event needs_job(req) <= enqueue(req, _, _, _, None);
+        needs_job(req) <= first(_, _, req);
+        event create(unique(), req) <= needs_job(req);
+        on create(j, req), enqueue(req, q, payload, delay, key) {
             jobs(j, q, payload) <=;
             tried(j, 0, tries) <=;
-            put(j, q, delay) <=;
+            schedule(j, q, delay) <=;
             known(q, k, j) <= let Some(k) = key;
             reply enqueue(req, j) <~ if key.is_none();
         }
@@ -93,12 +93,12 @@ anabranch::protocol! {
 
         // --- Delays ---
         // A job becomes ready at once, or after its delay (`later`). A crash restarts the delays.
-        event put(job: Id, queue: String, delay: Duration);
+        event schedule(job: Id, queue: String, delay: Duration);
         event ready(queue: String, job: Id);
         durable table later(job: Id => queue: String, delay: Duration);
         timer due(job: Id) after delay while later(job, _, delay);
-        ready(q, j) <= put(j, q, delay), if delay.is_zero();
-        later(j, q, delay) <= put(j, q, delay), if !delay.is_zero();
+        ready(q, j) <= schedule(j, q, delay), if delay.is_zero();
+        later(j, q, delay) <= schedule(j, q, delay), if !delay.is_zero();
         on due(j), later(j, q, _) {
             ready(q, j) <=;
             later(j, ..) <-;
@@ -109,8 +109,8 @@ anabranch::protocol! {
         durable table line(queue: String, pos: u64 => job: Id);
         view front(q => min(pos)) <= line(q, pos, _);
         view back(q => max(pos)) <= line(q, pos, _);
-        event join(q => collect(j)) <= ready(q, j);
-        line(q, pos, j) <+ join(q, js), let next = back[q].map_or(0, |pos| pos + 1),
+        event arrivals(q => collect(j)) <= ready(q, j);
+        line(q, pos, j) <+ arrivals(q, js), let next = back[q].map_or(0, |pos| pos + 1),
             for (pos, j) in (next..).zip(js);
 
         // --- Leasing ---
@@ -118,20 +118,20 @@ anabranch::protocol! {
         table waiting(queue: String, req: Req => hold: Duration);
         waiting(q, req, hold) <= lease(req, q, hold);
         waiting(q, req, _) <- lease.gone(req, q, _);
-        view idle(q) <= waiting(q, ..);
-        event serve(q) <= new (idle(q), front(q, _));
-        event served(q => collect(req)) <= serve(q), waiting(q, req, _);
-        event give(req, q, pos, j) <= served(q, reqs), front(q, low),
+        view has_workers(q) <= waiting(q, ..);
+        event can_lease(q) <= new (has_workers(q), front(q, _));
+        event waiting_workers(q => collect(req)) <= can_lease(q), waiting(q, req, _);
+        event grant(req, q, pos, j) <= waiting_workers(q, reqs), front(q, low),
             for (req, pos) in reqs.into_iter().zip(low..), line(q, pos, j);
-        on give(req, q, pos, j), waiting(q, req, hold), jobs(j, _, payload), tried(j, n, most) {
+        on grant(req, q, pos, j), waiting(q, req, hold), jobs(j, _, payload), tried(j, n, most) {
             leased(j, q, n + 1, hold, 0) <=;
             tried(j, n + 1, most) <+;
             line(q, pos, _) <-;
             waiting(q, req, _) <-;
             reply lease(req, Some(Lease { job: j, token: n + 1, payload })) <~;
         }
-        timer give_up(queue: String, req: Req) after patience while waiting(queue, req, _);
-        on give_up(q, req), !give(req, q, ..) {
+        timer wait_timeout(queue: String, req: Req) after patience while waiting(queue, req, _);
+        on wait_timeout(q, req), !grant(req, q, ..) {
             waiting(q, req, _) <-;
             reply lease(req, None) <~;
         }
@@ -152,7 +152,7 @@ anabranch::protocol! {
         failed(j, Duration::ZERO) <= expired(j, ..), !verdict(j, _);
         on failed(j, delay), leased(j, q, ..), tried(j, n, most) {
             leased(j, ..) <-;
-            put(j, q, delay) <= if n < most;
+            schedule(j, q, delay) <= if n < most;
             dead(q, j) <= if n >= most;
         }
         leased(j, q, t, hold, n + 1) <+ verdict(j, How::Extend), leased(j, q, t, hold, n);
@@ -172,19 +172,19 @@ anabranch::protocol! {
             tried(j, n, n + tries) <+;
             ready(q, j) <=;
         }
-        view deaths(q => count(j)) <= dead(q, j);
-        reply redrive(req, deaths[q].unwrap_or(0)) <~ redrive(req, q);
+        view dead_count(q => count(j)) <= dead(q, j);
+        reply redrive(req, dead_count[q].unwrap_or(0)) <~ redrive(req, q);
 
         // --- Statistics ---
-        view in_line(q => count(j)) <= line(q, _, j);
+        view ready_count(q => count(j)) <= line(q, _, j);
         view delayed(q => count(j)) <= later(j, q, _);
-        view in_hand(q => count(j)) <= leased(j, q, ..);
+        view leased_count(q => count(j)) <= leased(j, q, ..);
         view workers(q => count(req)) <= waiting(q, req, _);
         reply stats(req, Stats {
-                ready: in_line[q].unwrap_or(0),
+                ready: ready_count[q].unwrap_or(0),
                 delayed: delayed[q].unwrap_or(0),
-                leased: in_hand[q].unwrap_or(0),
-                dead: deaths[q].unwrap_or(0),
+                leased: leased_count[q].unwrap_or(0),
+                dead: dead_count[q].unwrap_or(0),
                 workers: workers[q].unwrap_or(0),
             }) <~ stats(req, q);
     }

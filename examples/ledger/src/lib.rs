@@ -39,12 +39,12 @@ pub enum Outcome {
 
 impl Op {
     /// Whether this operation ends a hold. A hold's key is used twice: to reserve the money, and to end the hold.
-    pub fn ends(&self) -> bool {
+    pub fn ends_hold(&self) -> bool {
         matches!(self, Op::Release | Op::Capture(_))
     }
 
     /// The change to the account's free balance, if the operation's amount is `n`.
-    pub fn adds(&self, n: i64) -> i64 {
+    pub fn balance_change(&self, n: i64) -> i64 {
         match self {
             Op::Deposit(_) | Op::Release => n,
             Op::Hold(..) | Op::Transfer(..) => -n,
@@ -73,13 +73,13 @@ pub enum Job {
 }
 
 /// Whether an account exists and can receive `n` without overflow.
-pub fn takes(free: Option<i64>, held: i64, n: i64) -> bool {
+pub fn can_receive(free: Option<i64>, held: i64, n: i64) -> bool {
     free.and_then(|free| free.checked_add(held)).is_some_and(|all| all.checked_add(n).is_some())
 }
 
 /// Decides an operation's outcome, and the amount to move if there is one. `before` is the operation already done under
 /// this key, and `hold` the amount held under it.
-pub fn judge(
+pub fn decide(
     account: &str,
     op: &Op,
     before: Option<Op>,
@@ -95,7 +95,7 @@ pub fn judge(
         return (Outcome::NotTaken, None);
     }
     let n = match op {
-        Op::Deposit(n) => takes(free, held, *n).then_some(*n),
+        Op::Deposit(n) => can_receive(free, held, *n).then_some(*n),
         Op::Hold(n, _) | Op::Transfer(_, n) => (*n <= has).then_some(*n),
         Op::Release | Op::Capture(_) => hold,
     };
@@ -106,9 +106,9 @@ pub fn judge(
 }
 
 anabranch::protocol! {
-    /// Accounts at as many banks as a deployment says; money is never made, and never lost.
+    /// Accounts spread over any number of banks. Money is neither created nor lost.
     protocol ledger;
-    use crate::{Job, Op, Outcome, judge, takes};
+    use crate::{Job, Op, Outcome, can_receive, decide};
 
     role bank;
     type Deal = (Option<Req>, String, Op, i64);     // a transfer: request, key, operation, amount
@@ -120,12 +120,12 @@ anabranch::protocol! {
         -> (lines: Vec<(u64, i64, String)>) at bank by account;
 
     at bank {
-        // Free balances, holds, completed operations by idempotency key, and statement lines. `kept` is the total held.
+        // Free balances, holds, completed operations by idempotency key, and statement lines.
         durable table free(account: String => n: i64);
         durable table held(account: String, key: String => n: i64, valid: Duration);
         durable table done(account: String, key: String, ends: bool => op: Op, n: i64);
         durable table lines(account: String, i: u64 => by: i64, key: String);
-        view kept(account => sum(n)) <= held(account, _, n, _);
+        view total_held(account => sum(n)) <= held(account, _, n, _);
 
         free(a, 0) <= open(_, a), !old free(a, _);
         reply open(req) <~ open(req, _);
@@ -142,65 +142,65 @@ anabranch::protocol! {
         // --- Deciding an operation ---
         // A local operation is `applied` at once. A transfer or capture starts a transaction with the destination.
         event applied(account: String, key: String, op: Op, n: i64);
-        event told(req: Req, outcome: Outcome);
+        event respond(req: Req, outcome: Outcome);
         on turn(a, Job::Change(who, key, op)),
-            let (outcome, may) = judge(&a, &op, done[a, key, op.ends()].map(|(did, _)| did), free[a],
-                kept[a].unwrap_or(0), held[a, key].map(|(n, _)| n)) {
-            told(req, outcome) <= let Some(req) = who, if may.is_none() || op.to().is_none();
-            applied(a, key, op, n) <= let Some(n) = may, if op.to().is_none();
-            begin(a, to, (who, key, op, n)) <= let Some(n) = may, let Some(to) = op.to();
+            let (outcome, amount) = decide(&a, &op, done[a, key, op.ends_hold()].map(|(did, _)| did), free[a],
+                total_held[a].unwrap_or(0), held[a, key].map(|(n, _)| n)) {
+            respond(req, outcome) <= let Some(req) = who, if amount.is_none() || op.to().is_none();
+            applied(a, key, op, n) <= let Some(n) = amount, if op.to().is_none();
+            begin(a, to, (who, key, op, n)) <= let Some(n) = amount, let Some(to) = op.to();
         }
-        reply change(req, outcome) <~ told(req, outcome);
+        reply change(req, outcome) <~ respond(req, outcome);
 
         // --- Transfers: credit the destination, then settle at the source ---
         event changed(account: String, by: i64, key: String);
-        on asked(b, _, (_, key, _, n)), if takes(free[b], kept[b].unwrap_or(0), n) {
+        on asked(b, _, (_, key, _, n)), if can_receive(free[b], total_held[b].unwrap_or(0), n) {
             accept(b) <=;
             changed(b, n, key) <=;
         }
         on settled(a, (who, key, op, n), ok) {
             applied(a, key, op, n) <= if ok;
-            told(req, if ok { Outcome::Done } else { Outcome::NotTaken }) <= let Some(req) = who;
+            respond(req, if ok { Outcome::Done } else { Outcome::NotTaken }) <= let Some(req) = who;
         }
 
         // --- Updating the account ---
         on applied(a, key, op, n) {
-            done(a, key, op.ends(), op, n) <+;
-            changed(a, op.adds(n), key) <= if op.adds(n) != 0;
+            done(a, key, op.ends_hold(), op, n) <+;
+            changed(a, op.balance_change(n), key) <= if op.balance_change(n) != 0;
             held(a, key, n, valid) <+ let Op::Hold(_, valid) = op;
-            held(a, key, ..) <- if op.ends();
+            held(a, key, ..) <- if op.ends_hold();
         }
-        #[allow(arithmetic)]                            // `judge` and `takes` keep it in range
+        #[allow(arithmetic)]                            // `decide` and `can_receive` keep it in range
         free(a, have + by) <+ changed(a, by, _), free(a, have);
         view size(account => count(i)) <= lines(account, i, ..);
         lines(a, size[a].unwrap_or(0), by, key) <+ changed(a, by, key);
 
         // --- Reads ---
-        reply balance(req, free[a], kept[a].unwrap_or(0)) <~ turn(a, Job::Balance(req));
+        reply balance(req, free[a], total_held[a].unwrap_or(0)) <~ turn(a, Job::Balance(req));
         event page(account, req => collect((i, by, key))) <= turn(account, Job::Statement(req, after, limit)),
             for i in after..after.saturating_add(limit.min(100)), lines(account, i, by, key);
         reply statement(req, page[a, req].unwrap_or_default()) <~ turn(a, Job::Statement(req, ..));
 
         // --- Ghost state, for the properties only ---
-        // `got` and `left` record each account's transfers in and out. `off` is any discrepancy in its books.
+        // `got` and `left` record each account's transfers in and out. `discrepancy` has a row if its books do not
+        // balance.
         durable ghost table got(account: String, deal: Deal);
         got(b, deal) <= asked(b, _, deal), accept(b);
         durable ghost table left(account: String, deal: Deal);
         left(a, deal) <= settled(a, deal, true);
         ghost view paid_in(account => sum(n)) <= done(account, _, _, Op::Deposit(_), n);
-        ghost view came(account => sum(deal.3)) <= got(account, deal);
-        ghost view went(account => sum(deal.3)) <= left(account, deal);
-        ghost view off(account, x) <= free(account, has),
-            let x = has + kept[account].unwrap_or(0) + went[account].unwrap_or(0) - came[account].unwrap_or(0) - paid_in[account].unwrap_or(0),
+        ghost view total_in(account => sum(deal.3)) <= got(account, deal);
+        ghost view total_out(account => sum(deal.3)) <= left(account, deal);
+        ghost view discrepancy(account, x) <= free(account, has),
+            let x = has + total_held[account].unwrap_or(0) + total_out[account].unwrap_or(0) - total_in[account].unwrap_or(0) - paid_in[account].unwrap_or(0),
             if x != 0;
-        ghost view book(account => sum(by)) <= lines(account, _, by, _);
+        ghost view statement_total(account => sum(by)) <= lines(account, _, by, _);
     }
 
     never overdrawn(a, n) <= free(a, n) at _, if n < 0;
-    never unbalanced(a, x) <= off(a, x) at _;
-    never drift(a, n, m) <= free(a, n) at p, book(a, m) at p, if n != m;
-    // A transfer is credited only while it is in flight or after it was debited, and every debited one is credited.
-    /// Money arrives only while it is on its way, or after it has left; and what has left has arrived.
+    never unbalanced(a, x) <= discrepancy(a, x) at _;
+    never drift(a, n, m) <= free(a, n) at p, statement_total(a, m) at p, if n != m;
+    /// A transfer is credited only while it is in flight or after it was debited, and every debited one is credited.
     never made(deal) <= got(_, deal) at _, !left(_, deal) at _, !locked(.., deal) at _;
     never lost(deal) <= left(_, deal) at _, !got(_, deal) at _;
     sometimes moved(a, b) <= locked(a, .., deal) at _, got(b, deal) at _, if deal.3 > 0;

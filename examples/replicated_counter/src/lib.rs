@@ -4,7 +4,7 @@
 //! `… call examples/replicated_counter/deployment.toml increment` gets the next value.
 
 anabranch::protocol! {
-    /// Every increment draws another value; a value is answered once a majority of replicas holds it.
+    /// Every increment gets a new value, which is returned once a majority of replicas has stored it.
     protocol replicated_counter;
 
     role leader;
@@ -24,8 +24,8 @@ anabranch::protocol! {
         timer again(value: u64) every 200ms..2s while open(value, _);
 
         // Number the increments of one tick, so that each gets its own value.
-        event draw(index(), req) <= increment(req);
-        on draw(i, req), next(n) {
+        event numbered(index(), req) <= increment(req);
+        on numbered(i, req), next(n) {
             open(n + i, req) <=;
             store(me, n + i) @ r <~ replica(r);
             next(n + count(req)) <+;
@@ -49,6 +49,6 @@ anabranch::protocol! {
         stored(value, me) @ l <~ store(l, value);   // also for a retry: the first response may be lost
     }
 
-    /// No replica holds a value that the leader may draw again.
+    /// No replica holds a value that the leader may issue again.
     never ahead(value) <= held(value) at _, next(n) at _, if value >= n;
 }

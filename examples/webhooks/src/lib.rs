@@ -11,9 +11,8 @@ use anabranch::core::node::Protocol;
 use std::time::Duration;
 
 anabranch::protocol! {
-    // A delivery is pending (`owed`) from the response to `publish` until its receiver accepts it, or responds with 410
-    // Gone.
-    /// A delivery is owed from the moment in which it is answered until its receiver has taken it, or says that it is gone.
+    /// A delivery is pending (`owed`) from the response to `publish` until its receiver accepts it, or responds with
+    /// 410 Gone.
     protocol webhooks;
 
     role sender;
@@ -22,15 +21,14 @@ anabranch::protocol! {
 
     request publish(url: String, body: String) -> (delivery: Id) at sender by url;
     request pending() -> (deliveries: u64) at sender;
-    // Sends the HTTP request, and returns the response's status code.
-    /// Posts it. The answer is the status of the response.
+    /// Sends the HTTP request, and returns the response's status code.
     call post(delivery: Id => url: String, body: String) -> (status: u16) at sender;
 
     at sender {
         durable table owed(delivery: Id => url: String, body: String);
-        table under_way(delivery: Id);              // calls in flight; a crash loses both the rows and the calls
+        table in_flight(delivery: Id);              // a crash loses both the rows and the calls
         // Retries back off. After a crash, the backoff restarts for all pending deliveries.
-        timer again(delivery: Id) every first_pause..longest_pause while owed(delivery, _, _);
+        timer retry_timer(delivery: Id) every first_pause..longest_pause while owed(delivery, _, _);
 
         // --- Accepting a delivery ---
         event accepted(delivery: Id, req: Req, url: String, body: String);
@@ -43,24 +41,23 @@ anabranch::protocol! {
         // --- Attempts, one at a time per delivery ---
         event attempt(delivery: Id);
         attempt(d) <= accepted(d, ..);
-        attempt(d) <= again(d), !old under_way(d);
+        attempt(d) <= retry_timer(d), !old in_flight(d);
         on attempt(d), owed(d, url, body) {
-            under_way(d) <=;
+            in_flight(d) <=;
             post(d, url, body) <~;
         }
         on post.done(d, status) {
-            under_way(d) <-;
+            in_flight(d) <-;
             owed(d, ..) <- if (200..300).contains(&status) || status == 410;    // accepted, or Gone
         }
-        under_way(d) <- post.failed(d, _);
+        in_flight(d) <- post.failed(d, _);
 
         view open(=> count(d)) <= owed(d, _, _);
         reply pending(req, open[].unwrap_or(0)) <~ pending(req);
     }
 
-    // A completed delivery is never posted again.
-    /// Nobody is bothered with what was taken.
-    never needless(d) <= under_way(d) at _, !owed(d, _, _) at _;
+    /// A completed delivery is never posted again.
+    never needless(d) <= in_flight(d) at _, !owed(d, _, _) at _;
 }
 
 /// The protocol with the function that it calls.

@@ -102,17 +102,17 @@ impl Machine for KvStore {
     }
 
     fn save(&self) -> Bytes {
-        let mut image = Vec::new();
+        let mut snapshot = Vec::new();
         let mut entries: Vec<(Bytes, Bytes)> =
             self.entries.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         // Sort, so that equal stores have equal snapshots.
         entries.sort_unstable();
-        entries.encode(&mut image);
-        image.into()
+        entries.encode(&mut snapshot);
+        snapshot.into()
     }
 
-    fn load(image: &[u8]) -> Option<KvStore> {
-        let mut input = Reader::new(image);
+    fn load(snapshot: &[u8]) -> Option<KvStore> {
+        let mut input = Reader::new(snapshot);
         let entries = Vec::<(Bytes, Bytes)>::decode(&mut input).ok()?;
         let mut store = KvStore::default();
         for (key, value) in entries {

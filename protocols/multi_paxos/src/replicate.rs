@@ -81,7 +81,7 @@ macro_rules! replicate {
 
             type __Machine = $machine;
             mod __paxos {
-                use $crate::{bears, majority, nth_largest, toward};
+                use $crate::{majority, next_members, nth_largest, stays_available};
                 mod kv {
                     pub type KvStore = super::super::__Machine;
                     pub type Command = <KvStore as ::anabranch::core::machine::Machine>::Command;

@@ -27,21 +27,21 @@
 
 pub use anabranch_multi_paxos::kv;
 
-/// Whether a server in the epoch `now` accepts a message of the epoch `said`.
-pub fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
-    said == now
+/// Whether a server in the epoch `current` accepts a message of the epoch `message`.
+pub fn same_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
+    message == current
 }
 
-/// Whether a command may be executed while `without` servers have not stored it.
-pub fn safe(without: u64) -> bool {
-    without == 0
+/// Whether a command may be executed while `missing` servers have not stored it.
+pub fn stored_by_all(missing: u64) -> bool {
+    missing == 0
 }
 
 anabranch::protocol! {
-    /// Primary-backup replication: a command is carried out once every server of the epoch has it.
+    /// Primary-backup replication: a command is executed once every server of the epoch has it.
     protocol primary_backup;
     use crate::kv::{Command, KvStore, Outcome};
-    use crate::{counts, safe};
+    use crate::{same_epoch, stored_by_all};
 
     role keeper;
     role server;
@@ -58,54 +58,54 @@ anabranch::protocol! {
     // The primary has executed all slots below `upto`.
     message executed(epoch: Epoch, upto: u64) to server;
     // A snapshot for a joining server, and that server's acknowledgement.
-    message image(epoch: Epoch, upto: u64, state: Bytes) to server;
-    message arrived(by: server) to server, once;
+    message install_snapshot(epoch: Epoch, upto: u64, state: Bytes) to server;
+    message ack_snapshot(by: server) to server, once;
 
     // Failure timeout for a server. It must exceed the time to save a snapshot, or to load and fsync one.
     param patience: Duration = 1s;
-    // `config(epoch, position, server, up_to_date)` lists the servers. `wants` is a joining server's request for a
-    // snapshot.
+    // `config(epoch, position, server, up_to_date)` lists the servers. `want_snapshot` is a joining server's request
+    // for a snapshot.
     use module configuration(keeper, server, config, full, patience = patience, apart = patience * 5 / 2,
-            wants = wants, alarm = alarm);
+            wants = want_snapshot, alarm = alarm);
 
     at server {
         durable replicated machine kv(slot: u64, value: Value) -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
         durable table log(slot: u64 => value: Value);    // unexecuted slots, and a few executed ones
         durable var full(epoch: Epoch) = (0, 0);         // the last epoch in which this server received a snapshot
-        view newest(=> max(slot)) <= log(slot, _);
-        view oldest(min(slot)) <= log(slot, _);
+        view last_slot(=> max(slot)) <= log(slot, _);
+        view first_slot(min(slot)) <= log(slot, _);
 
         // --- Takeover ---
-        // `heads(e)`: this server is the primary of epoch `e`. It is `idle` until it has proposed its unexecuted slots
-        // again, and then `serves`. `turn` has the next free slot.
-        view first(=> min(p => s)) <= config(_, p, s, _);
-        view heads(e) <= config(e, _, s, true), first(s), if s == me;
-        var turn(epoch: Epoch, next: u64) = ((0, 0), 0); // volatile: a restarted primary repeats the takeover
-        var inherited(upto: u64) = 0;                    // an earlier primary may have acknowledged all lower slots
-        view serves(e, n) <= heads(e), turn(e, n);
-        view idle(e) <= heads(e), !turn(e, _);
-        timer begin(epoch: Epoch) every 50ms while idle(epoch);
+        // `is_primary(e)`: this server is the primary of epoch `e`. It is `serving` once it has taken over: it has
+        // proposed its unexecuted slots again.
+        view primary(=> min(p => s)) <= config(_, p, s, _);
+        view is_primary(e) <= config(e, _, s, true), primary(s), if s == me;
+        var next_slot(epoch: Epoch, next: u64) = ((0, 0), 0); // volatile: a restarted primary repeats the takeover
+        var inherited_upto(upto: u64) = 0;               // an earlier primary may have acknowledged all lower slots
+        view serving(e, n) <= is_primary(e), next_slot(e, n);
+        view needs_takeover(e) <= is_primary(e), !next_slot(e, _);
+        timer takeover_timer(epoch: Epoch) every 50ms while needs_takeover(epoch);
         event propose(epoch: Epoch, slot: u64, value: Value);
-        on begin(e), old kv.next(n), let high = newest[].map_or(n, |s| n.max(s + 1)) {
+        on takeover_timer(e), old kv.next(n), let high = last_slot[].map_or(n, |s| n.max(s + 1)) {
             propose(e, slot, log[slot].flatten()) <= for slot in n..high;
-            turn(e, high) <+;
-            inherited(high) <+;
+            next_slot(e, high) <+;
+            inherited_upto(high) <+;
         }
 
         // --- Assigning slots ---
-        event taken(index(req), req, c) <= submit(req, c), serves(..);
-        redirect submit(req, h) <~ submit(req, _), !serves(..), let h = first[].unwrap_or(me);
-        on taken(i, req, c), serves(e, n) {
+        event admitted(index(req), req, c) <= submit(req, c), serving(..);
+        redirect submit(req, h) <~ submit(req, _), !serving(..), let h = primary[].unwrap_or(me);
+        on admitted(i, req, c), serving(e, n) {
             propose(e, n + i, Some((req, c))) <=;
-            turn(e, n + count(req)) <+;
+            next_slot(e, n + count(req)) <+;
         }
 
         // --- Replication to all servers of the epoch ---
-        // A proposal stays in `open` until it is executed. `copies` holds its acknowledgements, and `push` is its retry
-        // timer.
+        // A proposal stays in `open` until it is executed. `acks` holds its acknowledgements, and `resend_timer` is its
+        // retry timer.
         table open(epoch: Epoch, slot: u64 => value: Value);
-        table copies(epoch: Epoch, slot: u64, by: server);
-        timer push(epoch: Epoch, slot: u64) every 200ms..2s while open(epoch, slot, _);
+        table acks(epoch: Epoch, slot: u64, by: server);
+        timer resend_timer(epoch: Epoch, slot: u64) every 200ms..2s while open(epoch, slot, _);
         on propose(e, slot, v) {
             log(slot, v) <+;
             open(e, slot, v) <=;
@@ -113,75 +113,76 @@ anabranch::protocol! {
         }
         // A `poll` follows the value on the same connection. If its response arrives before the acknowledgement, a
         // message was lost. Only then resend the value.
-        poll(e, slot, me) @ s <~ push(e, slot), config(e, _, s, _), if s != me, !copies(e, slot, s);
+        poll(e, slot, me) @ s <~ resend_timer(e, slot), config(e, _, s, _), if s != me, !acks(e, slot, s);
         polled(e, slot, me) @ from <~ poll(e, slot, from);
-        store(e, me, slot, v) @ s <~ polled(e, slot, s), open(e, slot, v), !copies(e, slot, s);
-        on store(f, from, slot, v), config(e, _, s, _), if s == me && counts(f, e) {
+        store(e, me, slot, v) @ s <~ polled(e, slot, s), open(e, slot, v), !acks(e, slot, s);
+        on store(f, from, slot, v), config(e, _, s, _), if s == me && same_epoch(f, e) {
             log(slot, v) <+ kv.next(n), if slot >= n;
             stored(f, slot, me) @ from <~;
         }
-        copies(e, slot, s) <= stored(e, slot, s), open(e, slot, _);
+        acks(e, slot, s) <= stored(e, slot, s), open(e, slot, _);
 
         // --- Commit and execution at the primary ---
-        // A slot is committed (`won`) once no server of the epoch `lacks` it.
-        view lacks(e, n => count(s)) <= open(e, n, _), config(e, _, s, _), if s != me, !copies(e, n, s);
-        view won(e, slot) <= open(e, slot, _), heads(e), if safe(lacks[e, slot].unwrap_or(0));
-        // Pass slots to the state machine only in order (`due`). A slot that waited inside the state machine would
-        // outlast its epoch, and a joining server may not have it.
-        event due(epoch: Epoch, slot: u64);
-        due(e, slot) <= new won(e, slot), old kv.next(n), if slot <= n;
-        due(e, later) <= due(e, slot), let later = slot + 1, won(e, later);
-        on due(e, slot), open(e, slot, v) {
+        // A slot is committed once every server of the epoch has stored it.
+        view missing_acks(e, n => count(s)) <= open(e, n, _), config(e, _, s, _), if s != me, !acks(e, n, s);
+        view committed(e, slot) <= open(e, slot, _), is_primary(e),
+            if stored_by_all(missing_acks[e, slot].unwrap_or(0));
+        // Pass slots to the state machine only in order. A slot that waited inside the state machine would outlast its
+        // epoch, and a joining server may not have it.
+        event execute(epoch: Epoch, slot: u64);
+        execute(e, slot) <= new committed(e, slot), old kv.next(n), if slot <= n;
+        execute(e, later) <= execute(e, slot), let later = slot + 1, committed(e, later);
+        on execute(e, slot), open(e, slot, v) {
             kv(slot, v) <=;
             open(e, slot, _) <-;
-            copies(e, slot, _) <-;
+            acks(e, slot, _) <-;
         }
-        reply submit(req, out) <~ kv.done(_, Some((req, out))), heads(_);
+        reply submit(req, out) <~ kv.done(_, Some((req, out))), is_primary(_);
         on new config(e, ..) {                           // discard the proposals of earlier epochs
             open(o, slot, _) <- open(o, slot, _), if o < e;
-            copies(o, slot, s) <- copies(o, slot, s), if o < e;
+            acks(o, slot, s) <- acks(o, slot, s), if o < e;
         }
 
         // --- Execution at the backups ---
-        // The primary announces its progress periodically, and up-to-date backups (`follows`) execute that far. All
-        // servers trim executed slots from the log.
-        timer beat every 100ms;
-        on beat(), kv.next(n) {
-            executed(e, n) @ s <~ serves(e, _), config(e, _, s, _), if s != me;
-            log(slot, _) <- oldest(low), for slot in low..n;
+        // The primary announces its progress periodically, and up-to-date backups execute that far. All servers trim
+        // executed slots from the log.
+        timer progress_timer every 100ms;
+        on progress_timer(), kv.next(n) {
+            executed(e, n) @ s <~ serving(e, _), config(e, _, s, _), if s != me;
+            log(slot, _) <- first_slot(low), for slot in low..n;
         }
-        view follows(e) <= config(e, _, s, true), if s == me;
-        follows(e) <= config(e, _, s, false), if s == me, full(e);
-        on executed(f, high), follows(e), if counts(f, e), old kv.next(n) {
+        view up_to_date(e) <= config(e, _, s, true), if s == me;
+        up_to_date(e) <= config(e, _, s, false), if s == me, full(e);
+        on executed(f, high), up_to_date(e), if same_epoch(f, e), old kv.next(n) {
             kv(slot, v) <= for slot in n..high, log(slot, v);
         }
 
         // --- State transfer ---
         // A joining server gets a snapshot once the primary has executed every command that may have been acknowledged.
-        // `life` is the receiver's incarnation.
-        table travels(to: server, life: u64);        // one at a time: a transfer may outlast several epochs
-        travels(s, _) <- arrived(s);
-        arrived(me) @ s <~ image(..), server(s), if s != me;
+        // `incarnation` is that of the receiver.
+        table snapshot_in_flight(to: server, incarnation: u64); // one at a time: a transfer may outlast several epochs
+        snapshot_in_flight(s, _) <- ack_snapshot(s);
+        ack_snapshot(me) @ s <~ install_snapshot(..), server(s), if s != me;
         // The last epoch and incarnation for which a snapshot was sent.
-        table lent(to: server, last: Max<(Epoch, u64)>);
-        on wants(e, s, life), serves(e, _), !travels(s, life), if lent[s] < Some((e, life)), inherited(high),
-            old kv.next(n), if n >= high {
+        table last_snapshot_sent(to: server, last: Max<(Epoch, u64)>);
+        on want_snapshot(e, s, incarnation), serving(e, _), !snapshot_in_flight(s, incarnation),
+            if last_snapshot_sent[s] < Some((e, incarnation)), inherited_upto(high), old kv.next(n),
+            if n >= high {
             kv.save(s) <=;
-            lent(s, (e, life)) <+;
-            travels(s, life) <+;
+            last_snapshot_sent(s, (e, incarnation)) <+;
+            snapshot_in_flight(s, incarnation) <+;
         }
-        image(e, n, state) @ s <~ kv.saved(s, n, state), serves(e, _);
-        on image(e, n, state), config(e, _, s, false), if s == me, full(f), if f < e {
+        install_snapshot(e, n, state) @ s <~ kv.saved(s, n, state), serving(e, _);
+        on install_snapshot(e, n, state), config(e, _, s, false), if s == me, full(f), if f < e {
             kv.load(n, state) <=;
             full(e) <+;
         }
 
-        ghost table ran(slot: u64, req: Option<Req>);
-        ran(slot, out.map(|o| o.0)) <= kv.done(slot, out);
+        ghost table executed_request(slot: u64, req: Option<Req>);
+        executed_request(slot, out.map(|o| o.0)) <= kv.done(slot, out);
     }
 
-    // All servers execute the same request in each slot.
-    /// All carry out the same.
-    never disagree(slot) <= ran(slot, a) at _, ran(slot, b) at _, if a != b;
-    sometimes executed_somewhere(slot) <= ran(slot, Some(_)) at _;
+    /// All servers execute the same request in each slot.
+    never disagree(slot) <= executed_request(slot, a) at _, executed_request(slot, b) at _, if a != b;
+    sometimes executed_somewhere(slot) <= executed_request(slot, Some(_)) at _;
 }

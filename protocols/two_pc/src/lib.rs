@@ -2,8 +2,8 @@
 //! distributed database management system*, ACM TODS 11(4), 1986).
 //!
 //! Only yes votes and commit decisions are durable. A restarted coordinator knows only its unacknowledged commits
-//! (`owed`), and responds "abort" for every other transaction. Three timers handle lost messages and crashes: `overdue`
-//! and `nag` at the coordinator, and `doubt` at a participant.
+//! (`owed`), and responds "abort" for every other transaction. Three timers handle lost messages and crashes:
+//! `vote_timeout` and `commit_timer` at the coordinator, and `inquiry_timer` at a participant.
 //!
 //! A committed payload reaches the application as the durable event `applied`. The event is written to the WAL with its
 //! tick, and delivered once it is durable. It is delivered again after a crash in which the application may have lost
@@ -43,7 +43,7 @@ anabranch::protocol! {
         table yes(txn: Id, by: participant);
         event begin(txn: Id, req: Req, payload: Bytes);
         event end(txn: Id, ok: bool);
-        timer overdue(txn: Id) after patience while active(txn, _);
+        timer vote_timeout(txn: Id) after patience while active(txn, _);
 
         // Each attempt gets a fresh transaction id, so that it cannot be confused with an earlier attempt's decision.
         begin(unique(), req, payload) <= commit(req, payload);
@@ -60,7 +60,7 @@ anabranch::protocol! {
         // Commit if all vote yes. Abort on a no vote or a timeout.
         end(txn, true) <= new unanimous(txn);
         end(txn, false) <= vote(txn, _, false), active(txn, _);
-        end(txn, false) <= overdue(txn), !unanimous(txn);
+        end(txn, false) <= vote_timeout(txn), !unanimous(txn);
         event decided(txn, ok, req) <= end(txn, ok), active(txn, req);
         on decided(txn, ok, req) {
             owed(txn, p) <= participant(p), if ok;
@@ -75,22 +75,22 @@ anabranch::protocol! {
 
         // --- Recovery ---
         // The durable table `owed` is the commit record, with a row for each participant that has not acknowledged.
-        // `nag` is its retry timer.
-        use module retry((txn: Id, to: participant), owed, nag, done = ack);
-        decide(me, txn, true) @ p <~ nag(txn, p);
+        // `commit_timer` is its retry timer.
+        use module retry((txn: Id, to: participant), owed, commit_timer, done = ack);
+        decide(me, txn, true) @ p <~ commit_timer(txn, p);
 
         // Respond to participants in doubt: without a commit record, presume abort. An inquiry about an active
         // transaction gets no response, and the participant asks again.
-        event settled(txn, p) <= inquire(txn, p), !active(txn, _);
-        decide(me, txn, true) @ p <~ settled(txn, p), owed(txn, p);
-        decide(me, txn, false) @ p <~ settled(txn, p), !owed(txn, p);
+        event inquiry(txn, p) <= inquire(txn, p), !active(txn, _);
+        decide(me, txn, true) @ p <~ inquiry(txn, p), owed(txn, p);
+        decide(me, txn, false) @ p <~ inquiry(txn, p), !owed(txn, p);
     }
 
     at participant {
         durable table prepared(txn: Id => from: coordinator, payload: Bytes);
         durable event applied(txn: Id, payload: Bytes); // delivered to the application
         // Fires while a prepared transaction is in doubt, to ask the coordinator.
-        timer doubt(txn: Id, c: coordinator) every 500ms..10s while prepared(txn, c, _);
+        timer inquiry_timer(txn: Id, c: coordinator) every 500ms..10s while prepared(txn, c, _);
 
         // --- Phase 1: vote ---
         on prepare(c, txn, payload), let ok = acceptable(&payload) {
@@ -104,7 +104,7 @@ anabranch::protocol! {
             prepared(txn, ..) <-;
         }
         ack(txn, me) @ c <~ decide(c, txn, true);     // also for a transaction that was applied earlier
-        inquire(txn, me) @ c <~ doubt(txn, c);
+        inquire(txn, me) @ c <~ inquiry_timer(txn, c);
 
         ghost table done(txn: Id);                    // for the invariant only
         done(txn) <= applied(txn, _);

@@ -87,7 +87,7 @@
 //!
 //! Assumptions (not checked from the rules):
 //!
-//! - nothing depends on how soon `overdue` fires: the parts learn of its start or its end at different times
+//! - nothing depends on how soon `vote_timeout` fires: the parts learn of its start or its end at different times
 //! - each partition delivers its own `applied` events to its local application, unordered relative to other
 //!   partitions
 //! - the upstream part need not be monotone, because its units are processed in order and its outputs wait for
@@ -115,7 +115,7 @@ anabranch::protocol! {
     message begin_to_requester(txn: Id => req: Req, payload: Bytes) to requester routed by txn;
     message decided_to_announcer(txn: Id, ok: bool => req: Req) to announcer routed by txn;
     message decided_to_ender(txn: Id, ok: bool => req: Req) to ender routed by txn, ordered;
-    message settled_to_ender(txn: Id, p: participant) to ender routed by txn, ordered;
+    message inquiry_to_ender(txn: Id, p: participant) to ender routed by txn, ordered;
 
     at coordinator {
         table active(txn: Id => req: Req);
@@ -134,8 +134,8 @@ anabranch::protocol! {
         end(txn, true) <= new unanimous(txn);
         end(txn, false) <= vote(txn, _, false), active(txn, _);
 
-        timer overdue(txn: Id) after patience while active(txn, _);
-        end(txn, false) <= overdue(txn), !unanimous(txn);
+        timer vote_timeout(txn: Id) after patience while active(txn, _);
+        end(txn, false) <= vote_timeout(txn), !unanimous(txn);
         event decided(txn, ok, req) <= end(txn, ok), active(txn, req);
         on decided(txn, ok, req) {
             active(txn, _) <-;
@@ -144,11 +144,11 @@ anabranch::protocol! {
 
         ghost table refused(txn: Id);
         refused(txn) <= end(txn, false);
-        event settled(txn, p) <= inquire(txn, p), !active(txn, _);
+        event inquiry(txn, p) <= inquire(txn, p), !active(txn, _);
         begin_to_requester(txn, req, payload) @ me <~ begin(txn, req, payload);
         decided_to_announcer(txn, ok, req) @ me <~ decided(txn, ok, req);
         decided_to_ender(txn, ok, req) @ me <~ decided(txn, ok, req);
-        settled_to_ender(txn, p) @ me <~ settled(txn, p);
+        inquiry_to_ender(txn, p) @ me <~ inquiry(txn, p);
     }
 
     at participant {
@@ -166,8 +166,8 @@ anabranch::protocol! {
 
         ack(txn, me) @ c <~ decide(c, txn, true);
 
-        timer doubt(txn: Id, c: coordinator) every 500ms..10s while prepared(txn, c, _);
-        inquire(txn, me) @ c <~ doubt(txn, c);
+        timer inquiry_timer(txn: Id, c: coordinator) every 500ms..10s while prepared(txn, c, _);
+        inquire(txn, me) @ c <~ inquiry_timer(txn, c);
 
         ghost table done(txn: Id);
         done(txn) <= applied(txn, _);
@@ -194,10 +194,10 @@ anabranch::protocol! {
 
         owed(txn, to) <- ack(txn, to);
 
-        timer nag(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
-        decide(me, txn, true) @ p <~ nag(txn, p);
-        decide(me, txn, true) @ p <~ settled_to_ender(txn, p), owed(txn, p);
-        decide(me, txn, false) @ p <~ settled_to_ender(txn, p), !owed(txn, p);
+        timer commit_timer(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
+        decide(me, txn, true) @ p <~ commit_timer(txn, p);
+        decide(me, txn, true) @ p <~ inquiry_to_ender(txn, p), owed(txn, p);
+        decide(me, txn, false) @ p <~ inquiry_to_ender(txn, p), !owed(txn, p);
     }
 
     never split(txn) <= done(txn) at _, refused(txn) at _;

@@ -87,8 +87,8 @@ anabranch::protocol! {
         end(txn, true) <= new unanimous(txn);
         end(txn, false) <= vote(txn, _, false), active(txn, _);
 
-        timer overdue(txn: Id) after patience while active(txn, _);
-        end(txn, false) <= overdue(txn), !unanimous(txn);
+        timer vote_timeout(txn: Id) after patience while active(txn, _);
+        end(txn, false) <= vote_timeout(txn), !unanimous(txn);
         event decided(txn, ok, req) <= end(txn, ok), active(txn, req);
 
         ghost table refused(txn: Id);
@@ -102,11 +102,11 @@ anabranch::protocol! {
         refused(txn) <= end(txn, false);
         owed(txn, to) <- ack(txn, to);
 
-        timer nag(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
-        decide(me, txn, true) @ p <~ nag(txn, p);
-        event settled(txn, p) <= inquire(txn, p), !active(txn, _);
-        decide(me, txn, true) @ p <~ settled(txn, p), owed(txn, p);
-        decide(me, txn, false) @ p <~ settled(txn, p), !owed(txn, p);
+        timer commit_timer(txn: Id, to: participant) every 200ms..5s while owed(txn, to);
+        decide(me, txn, true) @ p <~ commit_timer(txn, p);
+        event inquiry(txn, p) <= inquire(txn, p), !active(txn, _);
+        decide(me, txn, true) @ p <~ inquiry(txn, p), owed(txn, p);
+        decide(me, txn, false) @ p <~ inquiry(txn, p), !owed(txn, p);
         begin_to_broadcaster(txn, req, payload) @ me <~ begin(txn, req, payload);
         decided_to_broadcaster(txn, ok, req) @ me <~ decided(txn, ok, req);
     }
@@ -126,8 +126,8 @@ anabranch::protocol! {
 
         ack(txn, me) @ c <~ decide(c, txn, true);
 
-        timer doubt(txn: Id, c: coordinator) every 500ms..10s while prepared(txn, c, _);
-        inquire(txn, me) @ c <~ doubt(txn, c);
+        timer inquiry_timer(txn: Id, c: coordinator) every 500ms..10s while prepared(txn, c, _);
+        inquire(txn, me) @ c <~ inquiry_timer(txn, c);
 
         ghost table done(txn: Id);
         done(txn) <= applied(txn, _);
