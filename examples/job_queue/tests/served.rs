@@ -48,8 +48,8 @@ fn a_slow_worker_loses_the_job() {
         }
         assert_eq!(client.stats(mail()).await.expect("an answer").workers, 0, "before its next request");
 
-        let hasty = client.with_timeout(Duration::from_millis(20));
-        assert!(matches!(hasty.lease(mail(), hold).await, Err(CallError::Unknown(_))));
+        let impatient = client.with_timeout(Duration::from_millis(20));
+        assert!(matches!(impatient.lease(mail(), hold).await, Err(CallError::Unknown(_))));
         none_waits().await;
 
         let deployment = cluster.deployment().clone();

@@ -79,7 +79,7 @@ pub fn can_receive(free: Option<i64>, held: i64, n: i64) -> bool {
 
 /// Decides an operation's outcome, and the amount to move if there is one. `before` is the operation already done under
 /// this key, and `hold` the amount held under it.
-pub fn decide(
+pub fn evaluate(
     account: &str,
     op: &Op,
     before: Option<Op>,
@@ -108,7 +108,7 @@ pub fn decide(
 anabranch::protocol! {
     /// Accounts spread over any number of banks. Money is neither created nor lost.
     protocol ledger;
-    use crate::{Job, Op, Outcome, can_receive, decide};
+    use crate::{Job, Op, Outcome, can_receive, evaluate};
 
     role bank;
     type Deal = (Option<Req>, String, Op, i64);     // a transfer: request, key, operation, amount
@@ -144,7 +144,7 @@ anabranch::protocol! {
         event applied(account: String, key: String, op: Op, n: i64);
         event respond(req: Req, outcome: Outcome);
         on turn(a, Job::Change(who, key, op)),
-            let (outcome, amount) = decide(&a, &op, done[a, key, op.ends_hold()].map(|(did, _)| did), free[a],
+            let (outcome, amount) = evaluate(&a, &op, done[a, key, op.ends_hold()].map(|(did, _)| did), free[a],
                 total_held[a].unwrap_or(0), held[a, key].map(|(n, _)| n)) {
             respond(req, outcome) <= let Some(req) = who, if amount.is_none() || op.to().is_none();
             applied(a, key, op, n) <= let Some(n) = amount, if op.to().is_none();
@@ -170,7 +170,7 @@ anabranch::protocol! {
             held(a, key, n, valid) <+ let Op::Hold(_, valid) = op;
             held(a, key, ..) <- if op.ends_hold();
         }
-        #[allow(arithmetic)]                            // `decide` and `can_receive` keep it in range
+        #[allow(arithmetic)]                            // `evaluate` and `can_receive` keep it in range
         free(a, have + by) <+ changed(a, by, _), free(a, have);
         view size(account => count(i)) <= lines(account, i, ..);
         lines(a, size[a].unwrap_or(0), by, key) <+ changed(a, by, key);

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Generates a request on four accounts, some of which may never be opened. Keys are occasionally reused.
-fn ask(dice: &mut Rng, number: u32) -> (String, Vec<Value>) {
-    let account = |dice: &mut Rng| ["ada", "bob", "eve", "kim"][dice.below(4)].to_string();
-    let (from, to) = (account(dice), account(dice));
-    let n = dice.below(20) as i64;
-    let op = match dice.below(if number < 12 { 6 } else { 12 }) {
+fn ask(rng: &mut Rng, number: u32) -> (String, Vec<Value>) {
+    let account = |rng: &mut Rng| ["ada", "bob", "eve", "kim"][rng.below(4)].to_string();
+    let (from, to) = (account(rng), account(rng));
+    let n = rng.below(20) as i64;
+    let op = match rng.below(if number < 12 { 6 } else { 12 }) {
         0..3 => return ("open".into(), vec![from.to_value()]),
         3..6 => Op::Deposit(n),
         6..9 => Op::Transfer(to, n),
@@ -24,7 +24,7 @@ fn ask(dice: &mut Rng, number: u32) -> (String, Vec<Value>) {
         10 => Op::Capture(to),
         _ => Op::Release,
     };
-    let key = format!("k{}", dice.below(30));
+    let key = format!("k{}", rng.below(30));
     ("change".into(), vec![from.to_value(), key.to_value(), op.to_value()])
 }
 

@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             for n in 0..MOVIES {
                 workflows.run(ADD_MOVIE, &format!("add movie {n}"), movie(n)).await?;
             }
-            anabranch_measure::curve(rates, &["with transactions", "without"], |way, key, n| {
+            anabranch_measure::curve(rates, &["with transactions", "without"], |variant, key, n| {
                 let workflows = workflows.clone();
                 let draft = Draft {
                     user: format!("user {}", n * 7_919 % USERS),
@@ -37,7 +37,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                     stars: (n % 5) as u32 + 1,
                 };
                 async move {
-                    let review = if way == 0 { REVIEW } else { REVIEW_APART };
+                    let review = if variant == 0 { REVIEW } else { REVIEW_APART };
                     workflows.run(review, &key, draft).await.map_err(|error| error.to_string())?.map(drop)
                 }
             })

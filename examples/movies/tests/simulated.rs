@@ -57,9 +57,9 @@ fn ask(review: Workflow<Draft, Result<String, String>>, n: u32) -> Ask {
     }
 }
 
-fn check(told: &History<'_>) -> Result<(), String> {
-    let reviews: Vec<_> = told.runs(REVIEW).into_iter().chain(told.runs(REVIEW_APART)).collect();
-    for look in told.runs(LOOK) {
+fn check(history: &History<'_>) -> Result<(), String> {
+    let reviews: Vec<_> = history.runs(REVIEW).into_iter().chain(history.runs(REVIEW_APART)).collect();
+    for look in history.runs(LOOK) {
         let Some((of_movies, by_users, stars)) = look.result else { continue };
         // Skip a read that missed a movie: that movie may have been added and reviewed after the id lookup.
         if of_movies.len() < TITLES.len() {

@@ -12,16 +12,16 @@ use std::sync::Arc;
 #[test]
 fn the_passbook_rolls_back_with_the_office() {
     // Use a real disk: on an in-memory file system, no write would be lost.
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("passbook-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("passbook-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&directory);
     let protocol: Arc<dyn Protocol> = Arc::new(seats::protocol());
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.join("office"));
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&directory.join("office"));
     deployment.durability = Durability::Speculative;
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
         let client = Client::connect(protocol.as_ref(), cluster.deployment()).await.expect("connect");
-        let passbook = Passbook::open(&folder.join("passbook")).expect("a passbook");
+        let passbook = Passbook::open(&directory.join("passbook")).expect("a passbook");
         let mut program = Participant::open(&client, passbook).await.expect("a version that stands");
         // The sales that are known to be durable.
         let mut certain = BTreeMap::new();
@@ -83,11 +83,11 @@ fn the_passbook_rolls_back_with_the_office() {
         let plain = Deployment::local(protocol.as_ref(), &[1]);
         let plain = LocalCluster::start(protocol.clone(), plain).expect("start");
         let client = Client::connect(protocol.as_ref(), plain.deployment()).await.expect("connect");
-        let passbook = Passbook::open(&folder.join("passbook")).expect("a passbook");
+        let passbook = Passbook::open(&directory.join("passbook")).expect("a passbook");
         let program = Participant::open(&client, passbook).await.expect("what was settled stands");
         assert_eq!(program.state().sold().expect("rows"), sold);
         plain.stop();
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }

@@ -7,4 +7,4 @@ mod sharded;
 mod transcripts;
 
 // `raft_sharded.rs` imports these from the root of its crate.
-use raft::{reached_by, store};
+use raft::{kth_largest, store};

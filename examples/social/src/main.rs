@@ -27,9 +27,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 let followers = (1..=FOLLOWERS).map(|i| user(n + i * i * 7)).collect();
                 workflows.run(GATHER, &format!("gather {n}"), (user(n), followers)).await?;
             }
-            anabranch_measure::curve(rates, &["with transactions", "without"], |way, key, n| {
+            anabranch_measure::curve(rates, &["with transactions", "without"], |variant, key, n| {
                 let workflows = workflows.clone();
-                async move { ask(&workflows, way == 0, &key, n).await }
+                async move { ask(&workflows, variant == 0, &key, n).await }
             })
             .await?;
         }

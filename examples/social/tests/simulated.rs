@@ -45,10 +45,10 @@ fn ask(post: Workflow<Draft, String>, n: u32) -> Ask {
     }
 }
 
-fn check(told: &History<'_>) -> Result<(), String> {
-    let posted: Vec<_> = told.runs(POST).into_iter().chain(told.runs(POST_APART)).collect();
-    let follows = told.runs(FOLLOW);
-    for look in told.runs(LOOK) {
+fn check(history: &History<'_>) -> Result<(), String> {
+    let posted: Vec<_> = history.runs(POST).into_iter().chain(history.runs(POST_APART)).collect();
+    let follows = history.runs(FOLLOW);
+    for look in history.runs(LOOK) {
         let Some((by, home, all)) = look.result else { continue };
         for (id, post) in &all {
             let Some(post) = post else { return Err(format!("{}: {id} is listed and not stored", look.key)) };

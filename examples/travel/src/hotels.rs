@@ -77,13 +77,13 @@ pub async fn rate(ctx: &mut Ctx, hotel: &str) -> i64 {
 
 pub(crate) async fn recommend(mut ctx: Ctx, by: By) -> Vec<String> {
     let hotels = ctx.get(HOTELS, TOWN).await.unwrap_or_default();
-    let how_bad = |hotel: &Hotel| match by {
+    let cost = |hotel: &Hotel| match by {
         By::Distance(from) => distance(hotel.at, from),
         By::Stars => -i64::from(hotel.stars),
         By::Price => hotel.cents,
     };
-    let least = hotels.iter().map(how_bad).min();
-    hotels.iter().filter(|hotel| Some(how_bad(hotel)) == least).map(|hotel| hotel.name.clone()).collect()
+    let least = hotels.iter().map(cost).min();
+    hotels.iter().filter(|hotel| Some(cost(hotel)) == least).map(|hotel| hotel.name.clone()).collect()
 }
 
 pub(crate) async fn profile(mut ctx: Ctx, hotel: String) -> Option<String> {

@@ -29,9 +29,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         [what, rates @ ..] if !rates.is_empty() && (what == "load" || what == "rush") => {
             let only_book = what == "rush";
             workflows.run(OPEN, "open", (HOTELS, USERS)).await?;
-            anabranch_measure::curve(rates, &["with transactions", "without"], |way, key, n| {
+            anabranch_measure::curve(rates, &["with transactions", "without"], |variant, key, n| {
                 let workflows = workflows.clone();
-                async move { ask(&workflows, way == 0, only_book, &key, n).await }
+                async move { ask(&workflows, variant == 0, only_book, &key, n).await }
             })
             .await?;
         }

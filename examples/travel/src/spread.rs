@@ -36,12 +36,12 @@ async fn steps(mut ctx: Ctx, (run, length): (u64, u64)) {
 
 /// Prints median latencies in milliseconds, and plots them in the file `picture`.
 pub async fn measure(picture: Option<&String>) -> Result<(), Box<dyn Error>> {
-    let folder = std::env::temp_dir().join(format!("travel-{}", std::process::id()));
+    let directory = std::env::temp_dir().join(format!("travel-{}", std::process::id()));
     let mut charts = Vec::new();
     for delay in DELAYS {
         let mut all = Vec::new();
         for (name, durability) in MODES {
-            all.push(start(&folder.join(format!("{name} {delay}")), durability, delay).await?);
+            all.push(start(&directory.join(format!("{name} {delay}")), durability, delay).await?);
         }
         println!(
             "{delay:>2} ms added to each sync {}",
@@ -63,17 +63,18 @@ pub async fn measure(picture: Option<&String>) -> Result<(), Box<dyn Error>> {
         let y = format!("ms, with {delay} ms more for each sync");
         charts.push(Chart { x: "steps".into(), y, lines: lines.into() });
     }
-    std::fs::remove_dir_all(folder)?;
+    std::fs::remove_dir_all(directory)?;
     picture.map_or(Ok(()), |file| Ok(std::fs::write(file, to_svg(&charts))?))
 }
 
 async fn start(
-    folder: &Path,
+    directory: &Path,
     mode: Durability,
     delay: u64,
 ) -> Result<(Workflows, LocalCluster), Box<dyn Error>> {
     let protocol = protocol(functions().into_iter().chain([STEPS.is(steps)]));
-    let mut deployment = Deployment::local(protocol, &[1]).with_partitions("shard", NODES).durable_in(folder);
+    let mut deployment =
+        Deployment::local(protocol, &[1]).with_partitions("shard", NODES).durable_in(directory);
     (deployment.durability, deployment.syncs.delay) = (mode, Duration::from_millis(delay));
     let cluster = LocalCluster::start(Arc::new(protocol), deployment)?;
     let workflows = Workflows::connect(cluster.deployment()).await?;

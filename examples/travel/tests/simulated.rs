@@ -64,9 +64,9 @@ fn is_booked(run: &Run<Trip, Outcome>) -> bool {
     matches!(run.result, Some(Outcome::Booked { .. }))
 }
 
-fn check(told: &History<'_>) -> Result<(), String> {
+fn check(history: &History<'_>) -> Result<(), String> {
     let bookings: Vec<Run<Trip, Outcome>> =
-        told.runs(BOOK).into_iter().chain(told.runs(BOOK_APART)).collect();
+        history.runs(BOOK).into_iter().chain(history.runs(BOOK_APART)).collect();
     let mut given = BTreeSet::new();
     for run in &bookings {
         let Some(Outcome::Booked { room, seat, cents, .. }) = &run.result else { continue };
@@ -78,7 +78,7 @@ fn check(told: &History<'_>) -> Result<(), String> {
             return Err(format!("{} paid {cents}", run.key));
         }
     }
-    for look in told.runs(LOOK) {
+    for look in history.runs(LOOK) {
         let Some((rooms, seats, owed, earned)) = look.result else { continue };
         let orders = |taken: &Taken| {
             let mut orders: Vec<String> = taken.iter().flat_map(|taken| taken.values().cloned()).collect();
@@ -130,16 +130,16 @@ fn without_a_transaction_rooms_are_seen_without_seats() {
 }
 
 /// Every third request reads a day that the others book until it is full.
-fn rush(book: Workflow<Trip, Outcome>, dice: &mut Rng, n: u32) -> Ask {
+fn rush(book: Workflow<Trip, Outcome>, rng: &mut Rng, n: u32) -> Ask {
     let (key, day) = (format!("order-{n}"), n / 40);
     match n % 3 {
         0 => Ask::run(LOOK, &key, day),
-        _ => Ask::run(book, &key, trip(dice.below(4) as u32, TRAVELLERS[dice.below(2)], day)),
+        _ => Ask::run(book, &key, trip(rng.below(4) as u32, TRAVELLERS[rng.below(2)], day)),
     }
 }
 
 /// Checks strict serializability. This workload releases nothing, so rooms and seats are taken in numerical order.
-fn serial(told: &History<'_>) -> Result<(), String> {
+fn serial(history: &History<'_>) -> Result<(), String> {
     let row = |what: &str, day: u32| format!("{what}, day {day}");
     let booked = |run: Run<Trip, Outcome>| -> Option<Transaction> {
         let maybe = run.result.is_none() || is_booked(&run);
@@ -155,16 +155,16 @@ fn serial(told: &History<'_>) -> Result<(), String> {
         let all = HOTELS.into_iter().zip(rooms).chain(FLIGHTS.into_iter().zip(seats));
         Some(run.did(all.map(read).collect()))
     };
-    let bookings = told.runs(BOOK).into_iter().chain(told.runs(BOOK_APART)).filter_map(booked);
-    strictly_serializable(bookings.chain(told.runs(LOOK).into_iter().filter_map(looked)))
+    let bookings = history.runs(BOOK).into_iter().chain(history.runs(BOOK_APART)).filter_map(booked);
+    strictly_serializable(bookings.chain(history.runs(LOOK).into_iter().filter_map(looked)))
 }
 
 #[test]
 fn bookings_are_strictly_serializable_under_full_load() {
-    Simulations::new(all_functions(), |dice, n| rush(BOOK, dice, n), serial).requests(80).pass(10);
+    Simulations::new(all_functions(), |rng, n| rush(BOOK, rng, n), serial).requests(80).pass(10);
 }
 
 #[test]
 fn bookings_without_a_transaction_are_not_serializable() {
-    Simulations::new(all_functions(), |dice, n| rush(BOOK_APART, dice, n), serial).requests(80).fail(300);
+    Simulations::new(all_functions(), |rng, n| rush(BOOK_APART, rng, n), serial).requests(80).fail(300);
 }

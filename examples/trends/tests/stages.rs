@@ -15,10 +15,10 @@ const NEWS: [usize; 8] = [2, 12, 20, 25, 4, 5, 15, 16];
 
 #[test]
 fn each_alert_is_raised_once_despite_restarts() {
-    let folder = std::env::temp_dir().join(format!("anabranch-trends-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let directory = std::env::temp_dir().join(format!("anabranch-trends-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&directory);
     let protocol: Arc<dyn Protocol> = Arc::new(log::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[3, 3]).durable_in(&folder);
+    let deployment = Deployment::local(protocol.as_ref(), &[3, 3]).durable_in(&directory);
     let cluster = LocalCluster::start(protocol, deployment).expect("the nodes start");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
@@ -30,23 +30,23 @@ fn each_alert_is_raised_once_despite_restarts() {
                 let _ = tokio::time::timeout(Duration::from_millis(10 * ms), all).await;
             }
         };
-        let told = async {
+        let received = async {
             for news in NEWS {
                 let searches = [vec!["the weather"; 10], vec!["The NEWS"; news]].concat();
                 let searches = searches.into_iter().map(Bytes::from).collect();
                 logs.append(SEARCHES, 0, searches).await.expect("it is appended");
             }
             let mut all = logs.tail(&all_alerts(), 0);
-            let mut told = Vec::new();
+            let mut received = Vec::new();
             for _ in NEWS {
                 let batch = all.next().await.expect("a batch for each moment");
-                told.push(results(&batch).iter().map(text).collect::<Vec<_>>().join(" "));
+                received.push(results(&batch).iter().map(text).collect::<Vec<_>>().join(" "));
             }
-            told
+            received
         };
-        let told = tokio::select! { told = told => told, () = stages => unreachable!("they go on for ever") };
-        assert_eq!(told, ["the weather", "news", "", "", "", "", "news", ""]);
+        let received = tokio::select! { received = received => received, () = stages => unreachable!("they go on for ever") };
+        assert_eq!(received, ["the weather", "news", "", "", "", "", "news", ""]);
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(folder);
+    let _ = std::fs::remove_dir_all(directory);
 }

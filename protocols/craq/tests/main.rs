@@ -5,4 +5,4 @@ mod tcp;
 mod transcripts;
 
 // The rules that `simulated` includes find their functions at the root of the crate.
-use simulated::{asks_tail, confirmed_by_all, counts, has_reached, known_until};
+use simulated::{asks_tail, confirmed_by_all, expiry_minute, has_reached, same_epoch};

@@ -19,7 +19,7 @@ mod rules;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-enum Mistake {
+enum Bug {
     /// Servers accept messages of any epoch.
     Unfenced = 1,
     /// A server serves reads without confirming its epoch.
@@ -33,25 +33,25 @@ enum Mistake {
 
 /// The active bug. It is global, because the functions that rules call take no context. A run depends on no other
 /// state.
-static MADE: AtomicU8 = AtomicU8::new(0);
+static ACTIVE_BUG: AtomicU8 = AtomicU8::new(0);
 
-fn made(mistake: Mistake) -> bool {
-    MADE.load(Ordering::SeqCst) == mistake as u8
+fn is_active(bug: Bug) -> bool {
+    ACTIVE_BUG.load(Ordering::SeqCst) == bug as u8
 }
-pub fn known_until(number: u64) -> u64 {
-    anabranch_craq::known_until(number)
+pub fn expiry_minute(number: u64) -> u64 {
+    anabranch_craq::expiry_minute(number)
 }
-pub fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
-    made(Mistake::Unfenced) || anabranch_craq::counts(said, now)
+pub fn same_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
+    is_active(Bug::Unfenced) || anabranch_craq::same_epoch(message, current)
 }
 pub fn confirmed_by_all(missing: u64) -> bool {
-    made(Mistake::Unconfirmed) || anabranch_craq::confirmed_by_all(missing)
+    is_active(Bug::Unconfirmed) || anabranch_craq::confirmed_by_all(missing)
 }
 pub fn asks_tail(dirty: u64) -> bool {
-    !made(Mistake::IgnoresDirty) && anabranch_craq::asks_tail(dirty)
+    !is_active(Bug::IgnoresDirty) && anabranch_craq::asks_tail(dirty)
 }
 pub fn has_reached<V: Ord>(own: V, valid: V) -> bool {
-    made(Mistake::Replaced) || anabranch_craq::has_reached(own, valid)
+    is_active(Bug::Replaced) || anabranch_craq::has_reached(own, valid)
 }
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
@@ -81,12 +81,12 @@ fn it_is_linearizable_under_all_faults() {
 /// Runs storms with lost disks. Responses are not required, since the only up-to-date server may lose its disk.
 fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
     let shape = Shape { faults: Faults::storm().with(Kind::Replace, 1.0), ..options.shape.clone() };
-    let make = || {
+    let new_tester = || {
         let mut tester = tester(protocol)?;
         tester.answers = false;
         Ok(tester)
     };
-    campaign(&make, &workload(protocol), &Options { shape, compare: 0, shrink: 0, ..options }, &|_| {})
+    campaign(&new_tester, &workload(protocol), &Options { shape, compare: 0, shrink: 0, ..options }, &|_| {})
         .unwrap()
 }
 
@@ -100,7 +100,8 @@ fn late_answers(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Vio
         ask.think_us = if at == 0 { 1_000_000 } else { 1_000 };
     }
     (plan.vary.uneven, plan.vary.speculates, plan.vary.beat_us) = (false, false, 0);
-    let hold = FaultKind::Hold { message: "found".into(), from: vec![3], to: vec![1], for_us: 110_000 };
+    let hold =
+        FaultKind::Hold { message: "version_response".into(), from: vec![3], to: vec![1], for_us: 110_000 };
     plan.faults = vec![
         Fault { at_us: 1_000_000, what: hold },
         Fault { at_us: 1_080_000, what: FaultKind::Replace { node: 1, down_us: 1_000 } },
@@ -111,7 +112,7 @@ fn late_answers(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Vio
 
 #[test]
 fn a_read_from_an_empty_disk_is_noticed() {
-    let _alone = make(Mistake::Replaced);
+    let _alone = inject(Bug::Replaced);
     let (plan, violation) =
         (0..20).find_map(|seed| late_answers(rules::craq::protocol(), seed)).expect("it is noticed");
     assert_eq!(violation.property, "linearizable", "{violation}");
@@ -148,41 +149,41 @@ fn it_serves_while_servers_do_not_reach_each_other() {
 }
 
 /// Activates one bug, and excludes other tests' bugs until the guard is dropped.
-fn make(mistake: Mistake) -> MutexGuard<'static, ()> {
+fn inject(bug: Bug) -> MutexGuard<'static, ()> {
     static ONE: Mutex<()> = Mutex::new(());
     let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    MADE.store(mistake as u8, Ordering::SeqCst);
+    ACTIVE_BUG.store(bug as u8, Ordering::SeqCst);
     alone
 }
 
-fn noticed(mistake: Mistake) {
-    let _alone = make(mistake);
+fn assert_detected(bug: Bug) {
+    let _alone = inject(bug);
     let broken = rules::craq::protocol();
     // This seed finds the bug twenty times sooner than seed 0.
-    let first = if mistake == Mistake::Unconfirmed { 190 } else { 0 };
+    let first = if bug == Bug::Unconfirmed { 190 } else { 0 };
     // Skip shrinking, which takes a hundred times as long as finding the bug.
     let options = Options { compare: 0, shrink: 0, first, ..options(3000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
     let events = report.events;
-    let failure = report.failure.unwrap_or_else(|| panic!("{mistake:?} got away: {events} events"));
-    println!("{mistake:?}, {events} events: {failure}");
+    let failure = report.failure.unwrap_or_else(|| panic!("{bug:?} got away: {events} events"));
+    println!("{bug:?}, {events} events: {failure}");
     let (_, violation) = failure.smallest();
-    assert!(["linearizable", "forked", "broken"].contains(&&*violation.property), "{mistake:?}: {violation}");
+    assert!(["linearizable", "forked", "broken"].contains(&&*violation.property), "{bug:?}: {violation}");
 }
 
 #[test]
 fn a_chain_that_takes_writes_of_earlier_epochs_is_noticed() {
-    noticed(Mistake::Unfenced);
+    assert_detected(Bug::Unfenced);
 }
 
 #[test]
 fn a_member_that_answers_without_asking_the_others_is_noticed() {
-    noticed(Mistake::Unconfirmed);
+    assert_detected(Bug::Unconfirmed);
 }
 
 #[test]
 fn a_member_that_ignores_dirty_writes_is_noticed() {
-    noticed(Mistake::IgnoresDirty);
+    assert_detected(Bug::IgnoresDirty);
 }
 
 /// The slow server is repeatedly removed and readmitted. Each time is a new configuration, which stalls the others.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 #[test]
 fn one_of_three_is_enough() {
-    let folder = TempDir::new("craq");
+    let directory = TempDir::new("craq");
     let protocol: Arc<dyn Protocol> = Arc::new(craq::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 3]).durable_in(&folder);
+    let deployment = Deployment::local(protocol.as_ref(), &[1, 3]).durable_in(&directory);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {

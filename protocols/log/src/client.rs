@@ -7,23 +7,22 @@ use anabranch::client::{CallError, ConnectError};
 use anabranch::deploy::Deployment;
 use anabranch::storage::DISKS;
 use std::collections::VecDeque;
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// The pause before a writer retries a failed request.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The timeout of a writer's first attempt. A leader's failure is detected sooner than this. Each retry doubles it.
-const FIRST_TRY: Duration = Duration::from_secs(1);
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a reader waits for a majority of the stores.
-const MAJORITY: Duration = Duration::from_secs(3);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a writer keeps retrying.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_PERIOD: Duration = Duration::from_secs(30);
 
-fn longer(wait: Duration) -> Duration {
-    (2 * wait).min(PATIENCE / 3)
+fn backoff(wait: Duration) -> Duration {
+    (2 * wait).min(RETRY_PERIOD / 3)
 }
 
 /// A batch size, in bytes, that this deployment accepts and that does not delay other clients for long.
@@ -37,32 +36,22 @@ pub struct Logs {
     client: Client,
     stores: u32,
     /// Whether this client may change logs that hold nodes' data directories.
-    of_disks: bool,
+    for_disks: bool,
 }
 
 /// Why an operation failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     /// A writer of a later epoch has started, or tried to. This batch was not appended, and never will be.
+    #[error("the log is sealed: its epoch is {}, and writers of earlier ones are fenced", .0.epoch)]
     Sealed(Stands),
     /// The operation did not take effect, and never will.
+    #[error("not done: {0}")]
     NotDone(String),
     /// The operation may or may not have taken effect.
+    #[error("unknown whether it was done: {0}")]
     Unknown(String),
 }
-
-impl fmt::Display for LogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LogError::Sealed(Stands { epoch, .. }) => {
-                write!(f, "the log is sealed: its epoch is {epoch}, and writers of earlier ones are fenced")
-            }
-            LogError::NotDone(why) => write!(f, "not done: {why}"),
-            LogError::Unknown(why) => write!(f, "unknown whether it was done: {why}"),
-        }
-    }
-}
-impl std::error::Error for LogError {}
 
 impl From<CallError<()>> for LogError {
     fn from(error: CallError<()>) -> LogError {
@@ -104,11 +93,11 @@ impl Logs {
         // Both protocols have the same requests, so one typed client serves for either.
         let protocol = crate::protocol_named(&deployment.protocol).unwrap_or(crate::log::protocol());
         let client = Client(anabranch::client::Client::connect(protocol, deployment).await?);
-        Ok(Logs { client, stores, of_disks: false })
+        Ok(Logs { client, stores, for_disks: false })
     }
 
-    pub(crate) fn of_disks(self) -> Logs {
-        Logs { of_disks: true, ..self }
+    pub(crate) fn for_disks(self) -> Logs {
+        Logs { for_disks: true, ..self }
     }
 
     /// A client that prefers the active leader.
@@ -125,7 +114,7 @@ impl Logs {
     }
 
     fn may_trim(&self, log: &str) -> Result<(), LogError> {
-        match log.starts_with(DISKS) && !self.of_disks {
+        match log.starts_with(DISKS) && !self.for_disks {
             true => Err(LogError::NotDone(format!(
                 "logs below `{DISKS}` hold the data directories of nodes, and only those nodes may change them"
             ))),
@@ -142,7 +131,7 @@ impl Logs {
         match self.leader().append(log.to_string(), epoch, None, records).await {
             Ok(Some(offset)) => Ok(offset),
             Ok(None) => Err(LogError::Unknown("its leader was replaced".into())),
-            Err(CallError::Refused(stands)) => Err(LogError::Sealed(stands)),
+            Err(CallError::Refused(state)) => Err(LogError::Sealed(state)),
             Err(CallError::NotSent(why)) => Err(LogError::NotDone(why)),
             Err(CallError::Unknown(why)) => Err(LogError::Unknown(why)),
         }
@@ -183,13 +172,14 @@ impl Logs {
     /// The responses to `end` from a majority of the stores, each with the store's index.
     async fn ends(&self, log: &str) -> Result<Vec<((u64, u64), u32)>, LogError> {
         let ask = |store| {
-            let (client, log) = (self.client.at(store).with_timeout(MAJORITY), log.to_string());
+            let (client, log) = (self.client.at(store).with_timeout(MAJORITY_TIMEOUT), log.to_string());
             async move { Some((client.end(log).await.ok()?, store)) }
         };
-        let (mut asked, mut ends): (JoinSet<_>, _) = ((0..self.stores).map(ask).collect(), Vec::new());
+        let (mut responses, mut ends): (JoinSet<_>, _) = ((0..self.stores).map(ask).collect(), Vec::new());
         while 2 * ends.len() <= self.stores as usize {
-            let few = || LogError::NotDone("no majority of the stores says where the log ends".into());
-            ends.extend(asked.join_next().await.ok_or_else(few)?.ok().flatten());
+            let no_majority =
+                || LogError::NotDone("no majority of the stores says where the log ends".into());
+            ends.extend(responses.join_next().await.ok_or_else(no_majority)?.ok().flatten());
         }
         Ok(ends)
     }
@@ -210,19 +200,19 @@ impl Logs {
     /// until another epoch starts.
     pub async fn writer(&self, log: &str) -> Result<Writer, LogError> {
         self.may_change(log)?;
-        let (mut epoch, mut end, mut wait) = (1, 0, FIRST_TRY);
-        let until = Instant::now() + PATIENCE;
+        let (mut epoch, mut end, mut wait) = (1, 0, FIRST_TIMEOUT);
+        let until = Instant::now() + RETRY_PERIOD;
         let mut failed: fn(String) -> LogError = LogError::NotDone;
         loop {
             let leader = self.leader().with_timeout(wait);
-            let asked = leader.append(log.to_string(), epoch, Some(end), Vec::new()).await;
+            let response = leader.append(log.to_string(), epoch, Some(end), Vec::new()).await;
             // This attempt may still fence other writers, even if later attempts fail.
-            if matches!(asked, Ok(None) | Err(CallError::Unknown(_))) {
+            if matches!(response, Ok(None) | Err(CallError::Unknown(_))) {
                 failed = LogError::Unknown;
             }
             let last = || failed("the log is in the last epoch, which none follows".into());
             let after = |epoch: u64| epoch.checked_add(1).ok_or_else(last);
-            match asked {
+            match response {
                 Ok(Some(offset)) => {
                     let (logs, log) = (self.clone(), log.to_string());
                     return Ok(Writer {
@@ -231,18 +221,16 @@ impl Logs {
                         epoch,
                         next: offset + 1,
                         in_doubt: Vec::new(),
-                        took: Duration::ZERO,
+                        last_duration: Duration::ZERO,
                         fenced: false,
                     });
                 }
                 // Another client may have started the same epoch, so try the one after it.
-                Err(CallError::Refused(stands)) => {
-                    (epoch, end) = (after(epoch.max(stands.epoch))?, stands.end)
-                }
+                Err(CallError::Refused(state)) => (epoch, end) = (after(epoch.max(state.epoch))?, state.end),
                 Ok(None) => epoch = after(epoch)?,
                 Err(CallError::Unknown(_) | CallError::NotSent(_)) if Instant::now() < until => {
-                    (epoch, wait) = (after(epoch)?, longer(wait));
-                    tokio::time::sleep(PAUSE).await;
+                    (epoch, wait) = (after(epoch)?, backoff(wait));
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(CallError::Unknown(why) | CallError::NotSent(why)) => return Err(failed(why)),
             }
@@ -349,7 +337,7 @@ pub struct Writer {
     /// Batches that were sent for the offset `next`, with an unknown outcome.
     in_doubt: Vec<Vec<Bytes>>,
     /// The duration of the last attempt. It lengthens the next timeout, since retries only add load to a slow service.
-    took: Duration,
+    last_duration: Duration,
     /// Whether this writer has seen a later epoch.
     pub(crate) fenced: bool,
 }
@@ -378,37 +366,38 @@ impl Writer {
         if records.is_empty() {
             return Err(LogError::NotDone("a batch has at least one record".into()));
         }
-        let (until, mut wait) = (Instant::now() + PATIENCE, FIRST_TRY.max(longer(self.took)));
+        let (until, mut wait) =
+            (Instant::now() + RETRY_PERIOD, FIRST_TIMEOUT.max(backoff(self.last_duration)));
         loop {
             let (at, sent) = (self.next, self.in_doubt.contains(&records));
             // Record the batch before the `await`, at which the future may be dropped.
             self.in_doubt.extend((!sent).then(|| records.clone()));
-            let (leader, began) = (self.logs.leader().with_timeout(wait), Instant::now());
-            let asked = leader.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
-            self.took = began.elapsed();
-            if !sent && matches!(asked, Err(CallError::Refused(_) | CallError::NotSent(_))) {
+            let (leader, started) = (self.logs.leader().with_timeout(wait), Instant::now());
+            let response = leader.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
+            self.last_duration = started.elapsed();
+            if !sent && matches!(response, Err(CallError::Refused(_) | CallError::NotSent(_))) {
                 self.in_doubt.pop();
             }
-            let stands = match asked {
-                Ok(Some(offset)) => return Ok(self.pass(offset)),
+            let state = match response {
+                Ok(Some(offset)) => return Ok(self.advance_past(offset)),
                 // The batch can only be at this offset, so a retry is harmless.
                 Ok(None) => continue,
                 // An oversized batch fails at once, and a retry would too.
-                Err(CallError::NotSent(why)) if !sent && began.elapsed() < wait / 2 => {
+                Err(CallError::NotSent(why)) if !sent && started.elapsed() < wait / 2 => {
                     return Err(LogError::NotDone(why));
                 }
                 Err(CallError::Unknown(_) | CallError::NotSent(_)) if Instant::now() < until => {
-                    wait = longer(wait);
-                    tokio::time::sleep(PAUSE).await;
+                    wait = backoff(wait);
+                    tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }
-                Err(CallError::Refused(stands)) => stands,
+                Err(CallError::Refused(state)) => state,
                 Err(CallError::NotSent(why)) if !sent => return Err(LogError::NotDone(why)),
                 Err(CallError::Unknown(why) | CallError::NotSent(why)) => return Err(LogError::Unknown(why)),
             };
-            self.fenced |= stands.epoch > self.epoch;
+            self.fenced |= state.epoch > self.epoch;
             let failed = if sent { LogError::Unknown } else { LogError::NotDone };
-            if stands.end > at {
+            if state.end > at {
                 // The offset is taken, by an earlier attempt or by a filled hole.
                 let page = self.logs.read(&self.log, at, true).await.map_err(|error| match error {
                     LogError::NotDone(why) | LogError::Unknown(why) => failed(why),
@@ -425,34 +414,34 @@ impl Writer {
                     let why = format!("offset {at}, where an earlier attempt may have put it, was trimmed");
                     return Err(LogError::Unknown(why));
                 }
-                self.pass(at);
-                let is_it = |b: &Batch| (b.offset, b.epoch) == (at, self.epoch) && *b.records == records;
-                if page.batches.iter().any(is_it) {
+                self.advance_past(at);
+                let is_ours = |b: &Batch| (b.offset, b.epoch) == (at, self.epoch) && *b.records == records;
+                if page.batches.iter().any(is_ours) {
                     return Ok(at);
                 }
             }
-            if stands.epoch > self.epoch {
-                if !sent || stands.end > at {
-                    return Err(LogError::Sealed(stands));
+            if state.epoch > self.epoch {
+                if !sent || state.end > at {
+                    return Err(LogError::Sealed(state));
                 }
                 // A later leader could still find an earlier attempt, until another entry is decided at its offset.
-                let _ = self.logs.append(&self.log, stands.epoch, Vec::new()).await;
+                let _ = self.logs.append(&self.log, state.epoch, Vec::new()).await;
             }
-            if stands.end <= at {
+            if state.end <= at {
                 if Instant::now() >= until {
                     return Err(failed(format!(
                         "the leader reports {} as the next offset, not {at}: the stores have lost \
                          entries, or run without their data directories",
-                        stands.end
+                        state.end
                     )));
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
 
     /// Advances past `offset`, and returns it.
-    fn pass(&mut self, offset: u64) -> u64 {
+    fn advance_past(&mut self, offset: u64) -> u64 {
         self.next = offset + 1;
         self.in_doubt.clear();
         offset

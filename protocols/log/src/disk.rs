@@ -22,12 +22,12 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// An upper bound on a record's size in bytes, without the file data.
-const RECORD: usize = 80;
+const RECORD_OVERHEAD: usize = 80;
 /// Trim once `TRIM_ENTRIES` entries are obsolete, or once any are and `TRIM_BYTES` were appended since the last trim.
 const TRIM_ENTRIES: u64 = 1000;
 const TRIM_BYTES: usize = 16 << 20;
 /// The pause between retries while no majority of the stores is reachable.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A file that exists only in the local copy. It identifies the last entry that the log was seen to have.
 const SEEN: &str = "seen";
@@ -46,7 +46,7 @@ const FENCED: &str = "another incarnation of this node has taken over";
 /// Lets this program's nodes keep their data directories in logs. Call it before any node starts.
 pub fn provide() {
     anabranch::storage::provide_logs(|file, node, cache| {
-        let deployment = crate::load_running(file).map_err(|error| fault("open", node, &error))?;
+        let deployment = crate::load_running(file).map_err(|error| disk_error("open", node, &error))?;
         Ok(Box::new(LogDisk::open(deployment, node, cache)?))
     });
 }
@@ -65,7 +65,7 @@ pub enum Change {
 }
 
 /// For each file, the log offset at which it was created.
-type Born = BTreeMap<String, u64>;
+type CreatedAt = BTreeMap<String, u64>;
 
 /// Changes to append, and the channel that reports their completion.
 type Job = (Vec<Change>, mpsc::Sender<Seen>);
@@ -82,7 +82,7 @@ pub struct LogDisk {
     batch_bytes: usize,
 }
 
-fn fault(op: &'static str, name: &str, why: &dyn std::fmt::Display) -> DiskError {
+fn disk_error(op: &'static str, name: &str, why: &dyn std::fmt::Display) -> DiskError {
     DiskError { op, name: name.to_string(), kind: DiskErrorKind::Other(why.to_string()) }
 }
 
@@ -96,25 +96,25 @@ impl LogDisk {
         let (report, opened) = mpsc::channel();
         let (copy, log, batch_bytes) = (cache.beside()?, name.to_string(), batch_bytes(&logs));
         // The client has its own thread, so that its connections stay served while the node writes nothing.
-        let live = move || {
+        let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = match runtime {
                 Ok(runtime) => runtime,
-                Err(error) => return drop(report.send(Err(fault("open", &log, &error)))),
+                Err(error) => return drop(report.send(Err(disk_error("open", &log, &error)))),
             };
             runtime.block_on(async {
-                match begin(&logs, &log, copy).await {
-                    Ok((logs, writer, born, bytes)) => {
+                match recover(&logs, &log, copy).await {
+                    Ok((logs, writer, created_at, bytes)) => {
                         let _ = report.send(Ok(()));
-                        serve(&logs, &log, writer, born, bytes, queue).await;
+                        serve(&logs, &log, writer, created_at, bytes, queue).await;
                     }
                     Err(error) => drop(report.send(Err(error))),
                 }
             });
         };
-        let thread = std::thread::Builder::new().name("log-disk".into()).spawn(live);
-        thread.map_err(|error| fault("open", name, &error))?;
-        opened.recv().map_err(|_| fault("open", name, &"its thread ended"))??;
+        let thread = std::thread::Builder::new().name("log-disk".into()).spawn(run);
+        thread.map_err(|error| disk_error("open", name, &error))?;
+        opened.recv().map_err(|_| disk_error("open", name, &"its thread ended"))??;
         Ok(LogDisk { seen: cache.beside()?, cache: Box::new(cache), changes: Vec::new(), jobs, batch_bytes })
     }
 
@@ -125,12 +125,13 @@ impl LogDisk {
             while bytes < self.batch_bytes / 2
                 && let Some(change) = changes.next()
             {
-                bytes += RECORD + if let Change::Write(_, _, piece) = &change { piece.len() } else { 0 };
+                bytes +=
+                    RECORD_OVERHEAD + if let Change::Write(_, _, piece) = &change { piece.len() } else { 0 };
                 group.push(change);
             }
             let (done, outcome) = mpsc::channel();
-            self.jobs.send((group, done)).map_err(|_| fault(op, name, &FENCED))?;
-            let seen = outcome.recv().map_err(|_| fault(op, name, &FENCED))?;
+            self.jobs.send((group, done)).map_err(|_| disk_error(op, name, &FENCED))?;
+            let seen = outcome.recv().map_err(|_| disk_error(op, name, &FENCED))?;
             self.seen.write(SEEN, 0, seen.as_flattened())?;
         }
         Ok(())
@@ -138,32 +139,33 @@ impl LogDisk {
 }
 
 /// Fences the previous writer, and rebuilds the local copy from the log. Also returns the log's size in bytes.
-async fn begin(
+async fn recover(
     logs: &Deployment,
     log: &str,
     mut copy: Box<dyn Disk>,
-) -> Result<(Logs, Writer, Born, usize), DiskError> {
+) -> Result<(Logs, Writer, CreatedAt, usize), DiskError> {
     tracing::info!("reading {log} from its storage, which takes a majority of the stores there");
-    let logs = Logs::connect(logs).await.map_err(|error| fault("open", log, &error))?.of_disks();
-    let failed = |error: LogError| fault("open", log, &error);
-    let noted: Option<Seen> = copy.read(SEEN).ok().and_then(|bytes| bytes.as_chunks().0.try_into().ok());
+    let logs = Logs::connect(logs).await.map_err(|error| disk_error("open", log, &error))?.for_disks();
+    let failed = |error: LogError| disk_error("open", log, &error);
+    let last_seen: Option<Seen> = copy.read(SEEN).ok().and_then(|bytes| bytes.as_chunks().0.try_into().ok());
     let has_state = !is_new(&mut copy)?;
-    let refuse = |amiss: &str| {
+    let refuse = |problem: &str| {
         let why = format!(
-            "that log is {amiss}, and the node's copy in `data_dir` may be all that is left. Check that \
+            "that log is {problem}, and the node's copy in `data_dir` may be all that is left. Check that \
              `storage` names the right deployment, and that its stores have their latest data \
              directories. If those are lost, remove `storage` from the deployment file and delete the \
              `*.copy` marker files to continue from the local copies; or, to discard the local copies \
              too, empty `data_dir`"
         );
-        if has_state { Err(fault("open", log, &why)) } else { Ok(()) }
+        if has_state { Err(disk_error("open", log, &why)) } else { Ok(()) }
     };
-    let judge = async |undecided: Range<u64>| match noted.map(|noted| u64::from_le_bytes(noted[0])) {
+    let seen_offset = last_seen.map(|[offset, _]| u64::from_le_bytes(offset));
+    let check_log = async |undecided: Range<u64>| match seen_offset {
         _ if undecided.end == 0 => refuse("empty"),
         Some(offset) if undecided.end <= offset => refuse("shorter than it was"),
         // A trimmed entry cannot be compared.
         Some(offset) if offset < undecided.start => match logs.last(log, offset + 1).await.map_err(failed)? {
-            Some(there) if Some(seen(there.offset, &there.records)) != noted => {
+            Some(batch) if Some(seen(batch.offset, &batch.records)) != last_seen => {
                 refuse("not the one that the node last wrote to")
             }
             _ => Ok(()),
@@ -172,35 +174,35 @@ async fn begin(
     };
     // Check before fencing too, so that a refused start does not stop the running incarnation, where that can be known.
     if has_state && let Ok(undecided) = logs.undecided(log).await {
-        judge(undecided).await?;
+        check_log(undecided).await?;
     }
     let writer = logs.writer(log).await.map_err(failed)?;
     let last = logs.last(log, writer.next()).await.map_err(failed)?;
     let end = last.as_ref().map_or(0, |last| last.offset + 1);
-    judge(end..end).await?;
-    let (mut next, mut born, mut changes, mut bytes) = (0, Born::new(), Vec::new(), 0);
+    check_log(end..end).await?;
+    let (mut next, mut created_at, mut changes, mut bytes) = (0, CreatedAt::new(), Vec::new(), 0);
     while next < writer.next() {
         let page = logs.read(log, next, true).await.map_err(failed)?;
         next = page.next;
         for batch in page.batches {
             for record in batch.records.iter() {
                 let change = Change::decode(&mut Reader::shared(record));
-                let change = change.map_err(|error| fault("read", log, &error))?;
-                note(&mut born, &change, batch.offset);
+                let change = change.map_err(|error| disk_error("read", log, &error))?;
+                track_creation(&mut created_at, &change, batch.offset);
                 changes.push(change);
                 bytes += record.len();
             }
         }
     }
-    if !born.contains_key("node") {
+    if !created_at.contains_key("node") {
         refuse("trimmed too far")?;
     }
     changes.push(Change::Create(SEEN.into()));
     let last = last.map(|last| Bytes::copy_from_slice(seen(last.offset, &last.records).as_flattened()));
     changes.extend(last.map(|last| Change::Write(SEEN.into(), 0, last)));
     // Replace the copy only after the whole log is read, since the stores may fail permanently during the read.
-    renew(copy.as_mut(), changes)?;
-    Ok((logs, writer, born, bytes))
+    rebuild_copy(copy.as_mut(), changes)?;
+    Ok((logs, writer, created_at, bytes))
 }
 
 /// The suffix of a new copy's files until all are complete.
@@ -208,11 +210,11 @@ const NEW: &str = ".copy.tmp";
 
 /// Rebuilds the copy beside the old one. In place, an interrupted start would leave a prefix of the log that looks like
 /// a valid earlier state.
-fn renew(copy: &mut dyn Disk, changes: Vec<Change>) -> Result<(), DiskError> {
+fn rebuild_copy(copy: &mut dyn Disk, changes: Vec<Change>) -> Result<(), DiskError> {
     let (unfinished, mut old): (Vec<_>, Vec<_>) =
         copy.list()?.into_iter().partition(|name| name.ends_with(NEW));
     unfinished.iter().try_for_each(|name| copy.remove(name))?;
-    changes.into_iter().try_for_each(|change| carry_out(copy, change))?;
+    changes.into_iter().try_for_each(|change| apply_change(copy, change))?;
     for new in copy.list()? {
         let Some(name) = new.strip_suffix(NEW) else { continue };
         copy.rename(&new, name)?;
@@ -223,7 +225,7 @@ fn renew(copy: &mut dyn Disk, changes: Vec<Change>) -> Result<(), DiskError> {
 
 /// Applies a change to the new copy. Ignores changes to a file whose creation was trimmed, since a later change removes
 /// it.
-fn carry_out(copy: &mut dyn Disk, change: Change) -> Result<(), DiskError> {
+fn apply_change(copy: &mut dyn Disk, change: Change) -> Result<(), DiskError> {
     let done = match change {
         Change::Create(name) => copy.create(&(name + NEW)),
         Change::Write(name, at, bytes) => copy.write(&(name + NEW), at, &bytes),
@@ -236,19 +238,19 @@ fn carry_out(copy: &mut dyn Disk, change: Change) -> Result<(), DiskError> {
     }
 }
 
-fn note(born: &mut Born, change: &Change, offset: u64) {
+fn track_creation(created_at: &mut CreatedAt, change: &Change, offset: u64) {
     match change {
         Change::Create(name) => {
-            born.insert(name.clone(), offset);
+            created_at.insert(name.clone(), offset);
         }
         Change::Write(..) => {}
         Change::Rename(from, to) => {
-            if let Some(offset) = born.remove(from) {
-                born.insert(to.clone(), offset);
+            if let Some(offset) = created_at.remove(from) {
+                created_at.insert(to.clone(), offset);
             }
         }
         Change::Remove(name) => {
-            born.remove(name);
+            created_at.remove(name);
         }
     }
 }
@@ -258,11 +260,11 @@ async fn serve(
     logs: &Logs,
     log: &str,
     mut writer: Writer,
-    mut born: Born,
+    mut created_at: CreatedAt,
     mut appended: usize,
     mut queue: UnboundedReceiver<Job>,
 ) {
-    let mut kept = logs.read(log, 0, false).await.map_or(0, |page| page.first);
+    let mut trim_point = logs.read(log, 0, false).await.map_or(0, |page| page.first);
     while let Some((changes, done)) = queue.recv().await {
         let record = |change: &Change| {
             let mut record = Vec::new();
@@ -279,17 +281,17 @@ async fn serve(
                 // As with a hung disk, this node waits, and the others continue without it.
                 Err(error) => tracing::warn!("{log} cannot be written, retrying: {error}"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         };
-        changes.iter().for_each(|change| note(&mut born, change, offset));
+        changes.iter().for_each(|change| track_creation(&mut created_at, change, offset));
         // The receiver may be gone.
         let _ = done.send(seen(offset, &records));
-        let needed = born.values().min().copied().unwrap_or(writer.next());
+        let needed = created_at.values().min().copied().unwrap_or(writer.next());
         appended += records.iter().map(|record| record.len()).sum::<usize>();
-        if needed >= kept + TRIM_ENTRIES || needed > kept && appended >= TRIM_BYTES {
+        if needed >= trim_point + TRIM_ENTRIES || needed > trim_point && appended >= TRIM_BYTES {
             appended = 0;
             // A failed trim only leaves the log longer until the next one.
-            kept = logs.trim(log, needed).await.unwrap_or(kept);
+            trim_point = logs.trim(log, needed).await.unwrap_or(trim_point);
         }
     }
 }
@@ -311,9 +313,9 @@ impl Disk for LogDisk {
     }
     fn write(&mut self, name: &str, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.cache.write(name, at, bytes)?;
-        let most = self.batch_bytes / 4;
-        for (i, piece) in bytes.chunks(most).enumerate() {
-            let at = at + (i * most) as u64;
+        let chunk_bytes = self.batch_bytes / 4;
+        for (i, piece) in bytes.chunks(chunk_bytes).enumerate() {
+            let at = at + (i * chunk_bytes) as u64;
             self.changes.push(Change::Write(name.to_string(), at, Bytes::copy_from_slice(piece)));
         }
         Ok(())
@@ -338,7 +340,7 @@ impl Disk for LogDisk {
     /// Also fails if another handle has found the writer fenced.
     fn check(&mut self) -> Result<(), DiskError> {
         if self.jobs.is_closed() {
-            Err(fault("use", "the data directory", &FENCED))
+            Err(disk_error("use", "the data directory", &FENCED))
         } else {
             self.cache.check()
         }

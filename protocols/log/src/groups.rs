@@ -19,7 +19,7 @@ pub struct Consumer {
     /// The first offset of the topic that the group has not completed.
     position: u64,
     /// The offset in the group's log that records `position`.
-    noted_at: u64,
+    position_offset: u64,
     /// A later position and its batch, which may or may not have been appended.
     in_doubt: Option<(u64, Vec<Bytes>)>,
     /// Whether trimmed offsets before the next batch are skipped.
@@ -52,7 +52,7 @@ impl Consumer {
         let log = log_of(topic, group);
         let done = logs.writer(&log).await?;
         let last = logs.search(&log, done.next()).await?;
-        let noted_at = if let Last::Batch(batch) = &last { batch.offset } else { 0 };
+        let position_offset = if let Last::Batch(batch) = &last { batch.offset } else { 0 };
         let position = match (last, first) {
             (Last::Batch(batch), _) => position(&batch)
                 .ok_or_else(|| LogError::NotDone(format!("`{log}` has batches that no consumer wrote")))?,
@@ -68,7 +68,7 @@ impl Consumer {
             events: logs.tail(topic, position),
             done,
             position,
-            noted_at,
+            position_offset,
             in_doubt: None,
             may_skip: first.is_some(),
         })
@@ -99,7 +99,7 @@ impl Consumer {
             self.in_doubt = Some((position, std::iter::once(first).chain(results).collect()));
             self.settle().await?;
         }
-        Ok(self.noted_at)
+        Ok(self.position_offset)
     }
 
     /// Ensures that the batch in doubt is appended exactly once.
@@ -110,7 +110,7 @@ impl Consumer {
         if !matches!(appended, Err(LogError::Unknown(_))) {
             self.in_doubt = None;
         }
-        appended.map(|offset| (self.position, self.noted_at) = (position, offset))
+        appended.map(|offset| (self.position, self.position_offset) = (position, offset))
     }
 }
 

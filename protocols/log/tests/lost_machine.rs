@@ -51,20 +51,20 @@ anabranch::protocol! {
     }
 }
 
-/// Starts three leaders and three stores, with their data under `folder`.
-fn logs(folder: &Path) -> LocalCluster {
-    let _ = std::fs::remove_dir_all(folder);
+/// Starts three leaders and three stores, with their data under `directory`.
+fn logs(directory: &Path) -> LocalCluster {
+    let _ = std::fs::remove_dir_all(directory);
     let protocol: Arc<dyn Protocol> = Arc::new(log::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[3, 3]).durable_in(&folder.join("logs"));
+    let deployment = Deployment::local(protocol.as_ref(), &[3, 3]).durable_in(&directory.join("logs"));
     LocalCluster::start(protocol, deployment).expect("start")
 }
 
-fn folder(name: &str) -> PathBuf {
+fn directory(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("anabranch-disk-{name}-{}", std::process::id()))
 }
 
 /// Writes the deployment file of a running cluster.
-fn file_of(cluster: &LocalCluster, folder: &Path) -> PathBuf {
+fn file_of(cluster: &LocalCluster, directory: &Path) -> PathBuf {
     let deployment = cluster.deployment();
     let mut text = format!("protocol = 'log'\nname = '{0}'\nsecret = 'logs/{0}.secret'\n", deployment.name);
     for role in &deployment.roles {
@@ -76,7 +76,7 @@ fn file_of(cluster: &LocalCluster, folder: &Path) -> PathBuf {
             addresses.join(", ")
         );
     }
-    let file = folder.join("logs.toml");
+    let file = directory.join("logs.toml");
     std::fs::write(&file, text).expect("a file");
     file
 }
@@ -84,32 +84,32 @@ fn file_of(cluster: &LocalCluster, folder: &Path) -> PathBuf {
 /// Returns a directory, a log service in it, and a deployment whose nodes store their state in that service.
 fn in_logs(name: &str, protocol: &dyn Protocol, instances: &[u32]) -> (PathBuf, LocalCluster, Deployment) {
     anabranch_log::disk::provide();
-    let folder = folder(name);
-    let logs = logs(&folder);
-    let mut deployment = Deployment::local(protocol, instances).durable_in(&folder.join("data"));
-    deployment.storage = Some(file_of(&logs, &folder));
-    (folder, logs, deployment)
+    let directory = directory(name);
+    let logs = logs(&directory);
+    let mut deployment = Deployment::local(protocol, instances).durable_in(&directory.join("data"));
+    deployment.storage = Some(file_of(&logs, &directory));
+    (directory, logs, deployment)
 }
 
 #[test]
 fn the_local_copy_is_kept_if_its_log_is_lost() {
-    let folder = folder("copy");
-    let cluster = logs(&folder);
+    let directory = directory("copy");
+    let cluster = logs(&directory);
     // Each attempt leaves an entry in the log.
     for machine in ["here", "there"] {
-        let mut copy = FsDisk::open(&folder.join(machine)).expect("a folder");
+        let mut copy = FsDisk::open(&directory.join(machine)).expect("a folder");
         copy.create("node").unwrap();
         let error = LogDisk::open(cluster.deployment().clone(), "node", copy).err().expect("it is refused");
         assert!(error.to_string().contains("that log is empty"), "{error}");
-        assert!(folder.join(machine).join("node").exists());
+        assert!(directory.join(machine).join("node").exists());
     }
     drop(cluster);
-    std::fs::remove_dir_all(folder).unwrap();
+    std::fs::remove_dir_all(directory).unwrap();
 }
 
 #[test]
 fn the_log_of_a_running_node_is_trimmed_and_still_has_all() {
-    let (folder, logs, mut deployment) = in_logs("trims", till::protocol(), &[1]);
+    let (directory, logs, mut deployment) = in_logs("trims", till::protocol(), &[1]);
     deployment.limits.snapshot_bytes = 2048;
     let name = format!("disks/{}/clerk.0", deployment.name);
     let mut cluster = LocalCluster::start(Arc::new(till::protocol()), deployment).expect("start");
@@ -125,30 +125,32 @@ fn the_log_of_a_running_node_is_trimmed_and_still_has_all() {
         assert_eq!(client.look().await, Ok(total));
     });
     drop((cluster, logs));
-    std::fs::remove_dir_all(folder).unwrap();
+    std::fs::remove_dir_all(directory).unwrap();
 }
 
 #[test]
 fn writes_fit_the_frames_of_the_log() {
-    let folder = folder("frames");
+    let directory = directory("frames");
     let mut deployment = Deployment::local(log::protocol(), &[1, 1]);
     deployment.limits.frame_bytes = 1024;
     let cluster = LocalCluster::start(Arc::new(log::protocol()), deployment).expect("start");
-    let open =
-        |machine| LogDisk::open(cluster.deployment().clone(), "node", FsDisk::open(&folder.join(machine))?);
+    let open = |machine| {
+        LogDisk::open(cluster.deployment().clone(), "node", FsDisk::open(&directory.join(machine))?)
+    };
     let (mut disk, bytes) = (open("here").unwrap(), (0..5000).map(|n| n as u8).collect::<Vec<_>>());
     disk.create("node").unwrap();
     disk.write("node", 0, &bytes).and_then(|()| disk.sync("node")).unwrap();
     assert_eq!(open("there").unwrap().read("node"), Ok(bytes));
-    std::fs::remove_dir_all(folder).unwrap();
+    std::fs::remove_dir_all(directory).unwrap();
 }
 
 #[test]
 fn the_local_copy_is_kept_if_its_log_was_rolled_back() {
-    let folder = folder("back");
-    let cluster = logs(&folder);
-    let open =
-        |log, machine| LogDisk::open(cluster.deployment().clone(), log, FsDisk::open(&folder.join(machine))?);
+    let directory = directory("back");
+    let cluster = logs(&directory);
+    let open = |log, machine| {
+        LogDisk::open(cluster.deployment().clone(), log, FsDisk::open(&directory.join(machine))?)
+    };
     for (log, writes) in [("old", 1), ("new", 5)] {
         let mut disk = open(log, log).expect("logs are there");
         disk.create("node").unwrap();
@@ -161,20 +163,20 @@ fn the_local_copy_is_kept_if_its_log_was_rolled_back() {
         let error = open("old", "new").err().expect("it is refused");
         assert!(error.to_string().contains("shorter than it was"), "{error}");
     }
-    assert_eq!(std::fs::read(folder.join("new/node")).unwrap(), b"nnnnn");
+    assert_eq!(std::fs::read(directory.join("new/node")).unwrap(), b"nnnnn");
     running.write("node", 0, b"r").and_then(|()| running.sync("node")).expect("it was not fenced");
     let error = open("new", "old").err().expect("so is one that is longer");
     assert!(error.to_string().contains("not the one that the node last wrote to"), "{error}");
     drop(cluster);
-    std::fs::remove_dir_all(folder).unwrap();
+    std::fs::remove_dir_all(directory).unwrap();
 }
 
 #[test]
 fn opening_a_directory_on_another_host_fences_its_last_owner() {
-    let folder = folder("folder");
-    let cluster = logs(&folder);
+    let directory = directory("folder");
+    let cluster = logs(&directory);
     let open = |machine: &str| {
-        let cache = FsDisk::open(&folder.join(machine)).expect("a folder");
+        let cache = FsDisk::open(&directory.join(machine)).expect("a folder");
         LogDisk::open(cluster.deployment().clone(), "node", cache)
     };
     let mut here = open("here").expect("logs are there");
@@ -201,13 +203,13 @@ fn opening_a_directory_on_another_host_fences_its_last_owner() {
     drop((here, there));
     assert_eq!(open("here").expect("logs are there").read("a").unwrap(), b"Hello there");
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 #[test]
 fn a_node_whose_machine_is_lost_goes_on_elsewhere() {
     let protocol: Arc<dyn Protocol> = Arc::new(till::protocol());
-    let (folder, logs, deployment) = in_logs("node", protocol.as_ref(), &[1]);
+    let (directory, logs, deployment) = in_logs("node", protocol.as_ref(), &[1]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime.block_on(async {
@@ -216,7 +218,7 @@ fn a_node_whose_machine_is_lost_goes_on_elsewhere() {
             assert_eq!(client.add(5).await, Ok(5 * n));
         }
         cluster.crash(NodeIndex(0));
-        std::fs::remove_dir_all(folder.join("data")).expect("the machine's disk");
+        std::fs::remove_dir_all(directory.join("data")).expect("the machine's disk");
         cluster.restart(NodeIndex(0)).expect("restart");
         let client = till::Client::connect(cluster.deployment()).await.expect("connect");
         assert_eq!(client.look().await, Ok(50));
@@ -224,13 +226,13 @@ fn a_node_whose_machine_is_lost_goes_on_elsewhere() {
     });
     cluster.stop();
     logs.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 #[test]
 fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     let protocol: Arc<dyn Protocol> = Arc::new(bank::protocol());
-    let (folder, logs, deployment) = in_logs("moved", protocol.as_ref(), &[1, 1]);
+    let (directory, logs, deployment) = in_logs("moved", protocol.as_ref(), &[1, 1]);
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let (deployment, vault) = (cluster.deployment().clone(), NodeIndex(1));
     let old = deployment.addresses().expect("it runs")[1];
@@ -245,7 +247,8 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     cluster.crash(vault);
     move_to("127.0.0.9:9".parse().expect("an address"));
 
-    let (name, cache) = (format!("disks/{}/vault.0", deployment.name), FsDisk::open(&folder.join("there")));
+    let (name, cache) =
+        (format!("disks/{}/vault.0", deployment.name), FsDisk::open(&directory.join("there")));
     let mut successor =
         LogDisk::open(logs.deployment().clone(), &name, cache.unwrap()).expect("logs are there");
     let refused = cluster.restart(vault).expect_err("it is elsewhere").to_string();
@@ -259,9 +262,9 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     cluster.crash(vault);
     move_to("127.0.0.9:9".parse().expect("an address"));
     cluster.crash(NodeIndex(0));
-    let untold = |address| Survey::take(protocol.as_ref(), &deployment).move_offline(vault, address);
-    untold(deployment.addresses().expect("it ran")[0]).expect_err("the desk is there");
-    untold(old).expect("logs are there");
+    let move_offline = |address| Survey::take(protocol.as_ref(), &deployment).move_offline(vault, address);
+    move_offline(deployment.addresses().expect("it ran")[0]).expect_err("the desk is there");
+    move_offline(old).expect("logs are there");
     [NodeIndex(0), vault].into_iter().for_each(|node| cluster.restart(node).expect("restart"));
     cluster.wait_ready(PATIENCE).expect("the two meet");
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime").block_on(async {
@@ -272,14 +275,14 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     });
     cluster.stop();
     logs.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 /// The arbiter has no failover: it is restarted on another host.
 #[test]
 fn the_arbiter_of_speculation_can_live_in_a_log() {
     let protocol: Arc<dyn Protocol> = Arc::new(bank::protocol());
-    let (folder, logs, mut deployment) = in_logs("arbiter", protocol.as_ref(), &[1, 1]);
+    let (directory, logs, mut deployment) = in_logs("arbiter", protocol.as_ref(), &[1, 1]);
     deployment.durability = Durability::Speculative;
     deployment.syncs.cut_off = Some(Duration::from_secs(60));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
@@ -291,12 +294,12 @@ fn the_arbiter_of_speculation_can_live_in_a_log() {
                 assert_eq!(client.add(5).await, Ok((5 * n, n)));
             }
             cluster.crash(node);
-            let disk = deployment.node_dir(deployment.layout().seat(node).expect("a node"));
+            let disk = deployment.node_dir(deployment.layout().position(node).expect("a node"));
             std::fs::remove_dir_all(disk).expect("the machine's disk");
             cluster.restart(node).expect("restart");
         }
     });
     cluster.stop();
     logs.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }

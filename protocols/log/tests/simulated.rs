@@ -20,13 +20,16 @@ mod rules;
 
 /// The functions that the rules call, with one injected bug at a time.
 pub mod steps {
-    use anabranch_log::steps as right;
-    pub use anabranch_log::steps::{Ask, Entry, Stands, answer, is_of, life_of, reached_by, some, stands};
+    use anabranch_log::steps as shipped;
+    pub use anabranch_log::steps::{
+        AppendRequest, Entry, Stands, appended_by, incarnation_of, kth_largest, refusal, truncate_response,
+        truncate_votes,
+    };
     use std::sync::atomic::{AtomicU8, Ordering};
 
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     #[repr(u8)]
-    pub enum Mistake {
+    pub enum Bug {
         /// Writers of a sealed epoch can still append.
         Unfenced = 1,
         /// One store is a quorum.
@@ -41,41 +44,45 @@ pub mod steps {
 
     /// The active bug. It is global, because the functions that rules call take no context. A run depends on no other
     /// state.
-    static MADE: AtomicU8 = AtomicU8::new(0);
+    static ACTIVE_BUG: AtomicU8 = AtomicU8::new(0);
 
-    pub fn make(mistake: Mistake) {
-        MADE.store(mistake as u8, Ordering::SeqCst);
+    pub fn inject(bug: Bug) {
+        ACTIVE_BUG.store(bug as u8, Ordering::SeqCst);
     }
-    fn made(mistake: Mistake) -> bool {
-        MADE.load(Ordering::SeqCst) == mistake as u8
+    fn is_active(bug: Bug) -> bool {
+        ACTIVE_BUG.load(Ordering::SeqCst) == bug as u8
     }
 
-    pub fn admit(next: u64, epoch: u64, asks: Vec<Ask>) -> Vec<(anabranch_core::id::Req, u64, Entry)> {
-        right::admit(next, if made(Mistake::Unfenced) { 0 } else { epoch }, asks)
+    pub fn admit(
+        next: u64,
+        epoch: u64,
+        requests: Vec<AppendRequest>,
+    ) -> Vec<(anabranch_core::id::Req, u64, Entry)> {
+        shipped::admit(next, if is_active(Bug::Unfenced) { 0 } else { epoch }, requests)
     }
-    pub fn needed(stores: u64) -> u64 {
-        if made(Mistake::OneStore) { 1 } else { right::needed(stores) }
+    pub fn quorum_size(stores: u64) -> u64 {
+        if is_active(Bug::OneStore) { 1 } else { shipped::quorum_size(stores) }
     }
-    pub fn others(stores: u64) -> u64 {
-        if made(Mistake::AsksNobody) { 0 } else { right::others(stores) }
+    pub fn recovery_quorum_size(stores: u64) -> u64 {
+        if is_active(Bug::AsksNobody) { 0 } else { shipped::recovery_quorum_size(stores) }
     }
-    pub fn repeated(latest: Option<Option<Entry>>) -> Option<Entry> {
-        if made(Mistake::Forgets) { None } else { right::repeated(latest) }
+    pub fn value_to_propose(latest: Option<Option<Entry>>) -> Option<Entry> {
+        if is_active(Bug::Forgets) { None } else { shipped::value_to_propose(latest) }
     }
-    pub fn gap(from: u64, offsets: &[u64]) -> u64 {
+    pub fn first_missing(from: u64, offsets: &[u64]) -> u64 {
         match offsets.last() {
-            Some(last) if made(Mistake::SkipsHoles) => from.max(last + 1),
-            _ => right::gap(from, offsets),
+            Some(last) if is_active(Bug::SkipsHoles) => from.max(last + 1),
+            _ => shipped::first_missing(from, offsets),
         }
     }
 }
-use steps::Mistake;
+use steps::Bug;
 
 #[test]
 fn the_rules_have_no_diagnostics() {
     let found = anabranch_lang::parse_file(include_str!("../src/rules.rs"));
-    let said: Vec<_> = found.iter().flat_map(|protocol| &protocol.outcome.diagnostics).collect();
-    assert!(found.len() == 1 && said.is_empty(), "{said:#?}");
+    let diagnostics: Vec<_> = found.iter().flat_map(|protocol| &protocol.outcome.diagnostics).collect();
+    assert!(found.len() == 1 && diagnostics.is_empty(), "{diagnostics:#?}");
 }
 
 fn typed<T: Data>(value: &Value) -> T {
@@ -128,21 +135,21 @@ const LOGS: [&str; 2] = ["a", "b"];
 
 /// Two logs. Epochs increase during a run, and some writers use an outdated one.
 fn workload(protocol: &'static dyn Protocol) -> Workload {
-    let ask = |dice: &mut Rng, number: u32| {
-        let log = Value::str(LOGS[dice.below(2)]);
+    let ask = |rng: &mut Rng, number: u32| {
+        let log = Value::str(LOGS[rng.below(2)]);
         let int = |n: usize| Value::Int(n as i128);
-        match dice.below(12) {
+        match rng.below(12) {
             0..8 => {
-                let epoch = int((number as usize / 20).saturating_sub(dice.below(2)));
-                let at = dice.percent(20).then(|| Box::new(int(dice.below(1 + number as usize / 2))));
+                let epoch = int((number as usize / 20).saturating_sub(rng.below(2)));
+                let at = rng.percent(20).then(|| Box::new(int(rng.below(1 + number as usize / 2))));
                 let record = Value::Bytes(Bytes::from(format!("v{number}")));
                 ("append".to_string(), vec![log, epoch, Value::Option(at), Value::List([record].into())])
             }
             8..11 => {
-                let (from, wait) = (int(dice.below(1 + number as usize / 3)), Value::Bool(dice.percent(50)));
+                let (from, wait) = (int(rng.below(1 + number as usize / 3)), Value::Bool(rng.percent(50)));
                 ("read".to_string(), vec![log, from, wait])
             }
-            _ => ("trim".to_string(), vec![log, int(dice.below(1 + number as usize / 6))]),
+            _ => ("trim".to_string(), vec![log, int(rng.below(1 + number as usize / 6))]),
         }
     };
     Workload::of(protocol, tester(protocol).unwrap().layout, Arc::new(ask))
@@ -219,40 +226,40 @@ fn alone() -> MutexGuard<'static, ()> {
 }
 
 /// Checks that one of the properties `by` detects the bug. Which one depends on the order of the checks.
-fn noticed(mistake: Mistake, by: &[&str]) {
+fn assert_detected(bug: Bug, by: &[&str]) {
     let _alone = alone();
-    steps::make(mistake);
+    steps::inject(bug);
     let broken = rules::log::protocol();
     // This seed finds the bug fifty times sooner than seed 0.
-    let first = if mistake == Mistake::SkipsHoles { 205 } else { 0 };
+    let first = if bug == Bug::SkipsHoles { 205 } else { 0 };
     // Skip shrinking, which takes a hundred times as long as finding the bug.
     let options = Options { compare: 0, shrink: 0, first, ..options(2000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
     let events = report.events;
-    let failure = report.failure.unwrap_or_else(|| panic!("{mistake:?} got away: {events} events"));
-    println!("{mistake:?}, {events} events: {failure}");
+    let failure = report.failure.unwrap_or_else(|| panic!("{bug:?} got away: {events} events"));
+    println!("{bug:?}, {events} events: {failure}");
     let (_, violation) = failure.smallest();
-    assert!(by.contains(&&*violation.property), "{mistake:?}: {violation}");
+    assert!(by.contains(&&*violation.property), "{bug:?}: {violation}");
 }
 
 #[test]
 fn a_writer_of_a_sealed_epoch_that_goes_on_is_noticed() {
-    noticed(Mistake::Unfenced, &["fenced"]);
+    assert_detected(Bug::Unfenced, &["fenced"]);
 }
 
 #[test]
 fn entries_at_one_store_only_are_noticed() {
-    noticed(Mistake::OneStore, &["disagree", "lost", "twice", "fenced", "read as written"]);
+    assert_detected(Bug::OneStore, &["disagree", "lost", "twice", "fenced", "read as written"]);
 }
 
 #[test]
 fn a_leader_that_does_not_repeat_what_it_finds_is_noticed() {
-    noticed(Mistake::Forgets, &["disagree", "lost", "read as written"]);
+    assert_detected(Bug::Forgets, &["disagree", "lost", "read as written"]);
 }
 
 #[test]
 fn a_store_that_skips_holes_is_noticed() {
-    noticed(Mistake::SkipsHoles, &["disagree", "lost", "read as written"]);
+    assert_detected(Bug::SkipsHoles, &["disagree", "lost", "read as written"]);
 }
 
 /// Runs a steady workload with only these faults.
@@ -299,7 +306,7 @@ fn leaders_stop_stepping_down_if_stores_take_seconds() {
     let (outcome, trace) = tester.trace(&plan);
     assert_eq!(outcome.violation, None);
     let last_us = |name| trace.sent(name).last().expect(name).0;
-    assert!(last_us("lapsed") < 30_000_000 && last_us("write") > 50_000_000);
+    assert!(last_us("majority_lost") < 30_000_000 && last_us("write") > 50_000_000);
 }
 
 /// A lost disk breaks a leader's majority, and a late promise completes it again.
@@ -321,11 +328,11 @@ fn a_leader_takes_over_once() {
 
 /// One store loses its disk while the second lacks the last entries and the third is down. The leaders restart.
 fn a_disk_is_lost(protocol: &'static dyn Protocol, seed: u64) -> Outcome {
-    let (leaders, [lost, away, ignorant]) = ([0, 1], [2, 3, 4]);
+    let (leaders, [lost, away, lagging]) = ([0, 1], [2, 3, 4]);
     let dead = |node: u32, down_us: u64| FaultKind::Crash { node, point: Point::Now, power: false, down_us };
     let cut = FaultKind::Partition {
         from: vec![0, 1, lost, away],
-        to: vec![ignorant],
+        to: vec![lagging],
         both: true,
         broken: true,
         for_us: 1_100_000,
@@ -347,7 +354,7 @@ fn a_store_that_forgets_with_its_disk_is_noticed() {
         assert!(outcome.violation.is_none(), "seed {seed}: {:?}", outcome.violation);
     }
     let _alone = alone();
-    steps::make(Mistake::AsksNobody);
+    steps::inject(Bug::AsksNobody);
     let caught = (0..10).find_map(|seed| a_disk_is_lost(rules::log::protocol(), seed).violation);
     println!("{}", caught.expect("some run shows it"));
 }

@@ -3,10 +3,10 @@
 
 use anabranch::Bytes;
 use anabranch::core::id::Req;
-use anabranch_log::steps::{Ask, Entry, admit, answer, gap, reached_by};
+use anabranch_log::steps::{AppendRequest, Entry, admit, first_missing, kth_largest, truncate_response};
 use std::sync::Arc;
 
-fn ask(number: u64, epoch: u64, at: Option<u64>) -> Ask {
+fn ask(number: u64, epoch: u64, at: Option<u64>) -> AppendRequest {
     (Req { session: 1, number }, epoch, at, vec![Bytes::from("x")])
 }
 
@@ -28,11 +28,11 @@ fn no_two_writers_begin_the_same_epoch() {
 }
 
 #[test]
-fn gap_returns_the_first_missing_offset() {
-    assert_eq!(gap(4, &[4, 5, 6]), 7);
-    assert_eq!(gap(4, &[1, 4, 5, 7]), 6);
-    assert_eq!(gap(4, &[5]), 4);
-    assert_eq!(gap(4, &[]), 4);
+fn first_missing_skips_consecutive_offsets() {
+    assert_eq!(first_missing(4, &[4, 5, 6]), 7);
+    assert_eq!(first_missing(4, &[1, 4, 5, 7]), 6);
+    assert_eq!(first_missing(4, &[5]), 4);
+    assert_eq!(first_missing(4, &[]), 4);
 }
 
 #[test]
@@ -42,18 +42,18 @@ fn an_answer_ends_where_the_next_one_begins() {
         Entry { req: Req::default(), epoch: 0, records }
     };
     let large = vec![(3, entry(3 << 20)), (4, entry(3 << 20)), (6, entry(1))];
-    let (next, entries) = answer(9, large);
+    let (next, entries) = truncate_response(9, large);
     assert_eq!((next, entries.len()), (6, 2));
     // A response has at least one entry, or readers could never advance.
-    let (next, entries) = answer(9, vec![(3, entry(9 << 20))]);
+    let (next, entries) = truncate_response(9, vec![(3, entry(9 << 20))]);
     assert_eq!((next, entries.len()), (9, 1));
-    assert_eq!(answer(9, Vec::new()), (9, Vec::new()));
+    assert_eq!(truncate_response(9, Vec::new()), (9, Vec::new()));
 }
 
 #[test]
-fn reached_by_returns_the_kth_largest_value() {
-    assert_eq!(reached_by(2, &[3, 5, 9]), 5);
-    assert_eq!(reached_by(2, &[9]), 0);
+fn kth_largest_counts_from_one() {
+    assert_eq!(kth_largest(2, &[3, 5, 9]), 5);
+    assert_eq!(kth_largest(2, &[9]), 0);
 }
 
 #[test]

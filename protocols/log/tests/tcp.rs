@@ -13,10 +13,10 @@ use std::sync::Arc;
 const LEADERS: u32 = 3;
 
 fn cluster(name: &str) -> (LocalCluster, PathBuf) {
-    let folder = fresh_path(&format!("log-{name}"));
+    let directory = fresh_path(&format!("log-{name}"));
     let protocol: Arc<dyn Protocol> = Arc::new(log::protocol());
-    let deployment = Deployment::local(protocol.as_ref(), &[LEADERS, 3]).durable_in(&folder);
-    (LocalCluster::start(protocol, deployment).expect("start"), folder)
+    let deployment = Deployment::local(protocol.as_ref(), &[LEADERS, 3]).durable_in(&directory);
+    (LocalCluster::start(protocol, deployment).expect("start"), directory)
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -29,7 +29,7 @@ fn record(n: u64) -> Vec<Bytes> {
 
 #[test]
 fn a_tail_follows_while_each_node_dies_once() {
-    let (mut cluster, folder) = cluster("tail");
+    let (mut cluster, directory) = cluster("tail");
     runtime().block_on(async {
         let logs = Logs::connect(cluster.deployment()).await.expect("connect");
         let mut writer = logs.writer("events").await.expect("an epoch");
@@ -51,12 +51,12 @@ fn a_tail_follows_while_each_node_dies_once() {
         }
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 #[test]
 fn a_later_writer_fences_the_earlier_one() {
-    let (cluster, folder) = cluster("fence");
+    let (cluster, directory) = cluster("fence");
     runtime().block_on(async {
         let logs = Logs::connect(cluster.deployment()).await.expect("connect");
         assert_eq!(logs.append("w", 0, record(0)).await, Ok(0));
@@ -83,12 +83,12 @@ fn a_later_writer_fences_the_earlier_one() {
         assert_eq!((tail.trimmed(), late.trimmed()), (0, offset.min(3)));
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 #[test]
 fn a_group_goes_on_where_its_last_consumer_was_done() {
-    let (cluster, folder) = cluster("group");
+    let (cluster, directory) = cluster("group");
     runtime().block_on(async {
         let logs = Logs::connect(cluster.deployment()).await.expect("connect");
         for n in 0..4 {
@@ -113,7 +113,7 @@ fn a_group_goes_on_where_its_last_consumer_was_done() {
         }
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 /// Starts a call, and drops its future.
@@ -135,7 +135,7 @@ async fn trim(logs: &Logs, log: &str, below: u64) {
 
 #[test]
 fn a_batch_in_doubt_is_not_appended_again_after_a_trim() {
-    let (cluster, folder) = cluster("doubt");
+    let (cluster, directory) = cluster("doubt");
     runtime().block_on(async {
         let logs = Logs::connect(cluster.deployment()).await.expect("connect");
         let mut writer = logs.writer("w").await.expect("an epoch");
@@ -148,12 +148,12 @@ fn a_batch_in_doubt_is_not_appended_again_after_a_trim() {
         assert_eq!(writer.append(record(2)).await, Ok(there.offset + 1));
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 #[test]
 fn a_group_is_done_with_each_batch_once() {
-    let (cluster, folder) = cluster("once");
+    let (cluster, directory) = cluster("once");
     runtime().block_on(async {
         let logs = Logs::connect(cluster.deployment()).await.expect("connect");
         for n in 0..3 {
@@ -188,5 +188,5 @@ fn a_group_is_done_with_each_batch_once() {
         assert_eq!(*late.next().await.expect("events").records, record(1));
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }

@@ -8,7 +8,7 @@ use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch_multi_paxos::kv::{Command, Outcome};
 use anabranch_multi_paxos::multi_paxos_scaled::multi_paxos_scaled::{self, Client};
-use counter::{check_counter, folder, get, increments, number, runtime, stop, submit};
+use counter::{check_counter, directory, get, increments, number, runtime, stop, submit};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,9 +59,9 @@ fn compare_and_set_loses_no_increment() {
 
 #[test]
 fn leaders_and_acceptors_die_with_all_their_parts() {
-    let folder = folder("scaled");
+    let directory = directory("scaled");
     let protocol = protocol();
-    let deployment = deployment(protocol.as_ref()).durable_in(&folder);
+    let deployment = deployment(protocol.as_ref()).durable_in(&directory);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
@@ -80,22 +80,23 @@ fn leaders_and_acceptors_die_with_all_their_parts() {
         check_counter(&client, 40).await;
     });
     stop(cluster);
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 /// Only the sequencer learns of a lost disk. If it was not replaced, its partitions would vote despite their lost
 /// votes.
 #[test]
 fn a_part_that_was_not_replaced_refuses_those_that_were() {
-    let (folder, protocol) = (folder("apart"), protocol());
+    let (directory, protocol) = (directory("apart"), protocol());
     let mut cluster =
-        LocalCluster::start(protocol.clone(), deployment(protocol.as_ref()).durable_in(&folder))
+        LocalCluster::start(protocol.clone(), deployment(protocol.as_ref()).durable_in(&directory))
             .expect("start");
     let deployment = cluster.deployment().clone();
     let parts = ["arbiter.0", "acceptor.0.0", "acceptor.0.1"].map(|name| node(&deployment, name));
-    let seat = deployment.layout().seat(parts[0]).expect("a node");
-    let (own, elsewhere) = (deployment.node_dir(seat), folder.join("elsewhere"));
-    let replace = || anabranch::replace::replace(protocol.as_ref(), &deployment, seat).expect("none runs");
+    let position = deployment.layout().position(parts[0]).expect("a node");
+    let (own, elsewhere) = (deployment.node_dir(position), directory.join("elsewhere"));
+    let replace =
+        || anabranch::replace::replace(protocol.as_ref(), &deployment, position).expect("none runs");
 
     parts.iter().for_each(|part| drop(cluster.stop_node(*part)));
     std::fs::rename(&own, &elsewhere).unwrap();
@@ -109,5 +110,5 @@ fn a_part_that_was_not_replaced_refuses_those_that_were() {
     cluster.restart(parts[0]).expect("restart");
     cluster.wait_ready(Duration::from_secs(60)).expect("now they do");
     stop(cluster);
-    std::fs::remove_dir_all(folder).unwrap();
+    std::fs::remove_dir_all(directory).unwrap();
 }

@@ -13,7 +13,7 @@ use anabranch::embed::LocalCluster;
 use anabranch::members::{Change, Survey};
 use anabranch_multi_paxos::kv::{Command, Outcome};
 use anabranch_multi_paxos::multi_paxos::{self, Client};
-use counter::{check_counter, folder, get, increments, number, runtime, stop};
+use counter::{check_counter, directory, get, increments, number, runtime, stop};
 use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,22 +26,22 @@ fn protocol() -> Arc<dyn Protocol> {
     Arc::new(multi_paxos::protocol())
 }
 
-/// Waits until the proposers' rows of `view`, as text, satisfy `wanted`.
-fn until(cluster: &LocalCluster, view: &str, wanted: impl Fn(&str) -> bool) {
+/// Waits until the proposers' rows of `view`, as text, satisfy `condition`.
+fn until(cluster: &LocalCluster, view: &str, condition: impl Fn(&str) -> bool) {
     let rows = |node| {
         let control = Control::connect(multi_paxos::protocol(), cluster.deployment(), NodeIndex(node));
         format!("{:?}", control.and_then(|mut control| control.rows(view)))
     };
     let all = || (0..PROPOSERS).map(rows).collect::<String>();
-    let came = (0..3000).any(|_| {
+    let satisfied = (0..3000).any(|_| {
         std::thread::sleep(Duration::from_millis(20));
-        wanted(&all())
+        condition(&all())
     });
-    assert!(came, "{view} stays: {}", all());
+    assert!(satisfied, "{view} stays: {}", all());
 }
 
 /// Waits until some proposer's `view` contains `words`.
-fn says(cluster: &LocalCluster, view: &str, words: &str) {
+fn wait_for_text(cluster: &LocalCluster, view: &str, words: &str) {
     until(cluster, view, |text| text.contains(words));
 }
 
@@ -80,7 +80,7 @@ fn a_follower_forwards_commands_if_the_client_cannot_reach_the_leader() {
 /// One replica has run with a deployment file that has a single voting acceptor.
 #[test]
 fn replicas_that_began_with_other_members_raise_an_alarm() {
-    let (protocol, data) = (protocol(), folder("discord"));
+    let (protocol, data) = (protocol(), directory("discord"));
     let usual = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&data);
     let other = usual.clone().with_param("acceptors", Value::Int(1));
     let rows = |cluster: &LocalCluster, node, table| {
@@ -102,7 +102,7 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
     }
     anabranch::found(protocol.as_ref(), &usual, &usual.present_nodes()).expect("by mistake");
     let cluster = LocalCluster::start(protocol.clone(), usual).expect("start");
-    says(&cluster, "alarm", "started with different initial members");
+    wait_for_text(&cluster, "alarm", "started with different initial members");
     drop(cluster);
     std::fs::remove_dir_all(data).expect("removed");
 }
@@ -110,7 +110,7 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
 /// The alarm is raised although there is a leader, and commands are chosen.
 #[test]
 fn stalled_replicas_raise_an_alarm_until_they_resume() {
-    let (protocol, data) = (protocol(), folder("stalled"));
+    let (protocol, data) = (protocol(), directory("stalled"));
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&data);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     let away = [REPLICA_0 + 1, REPLICA_0 + 2].map(NodeIndex);
@@ -120,7 +120,7 @@ fn stalled_replicas_raise_an_alarm_until_they_resume() {
         away.into_iter().for_each(|node| _ = cluster.crash(node));
         client.submit(Command::Put("k".into(), number(2))).await.expect("the last replica answers");
     });
-    says(&cluster, "alarm", "clients wait");
+    wait_for_text(&cluster, "alarm", "clients wait");
     away.into_iter().for_each(|node| cluster.restart(node).expect("starts"));
     until(&cluster, "alarm", |text| !text.contains("clients wait"));
     stop(cluster);
@@ -150,9 +150,9 @@ fn reads_see_what_was_acknowledged_before() {
 
 #[test]
 fn a_dead_leader_is_replaced_and_nothing_acknowledged_is_lost() {
-    let folder = folder("leader");
+    let directory = directory("leader");
     let protocol = protocol();
-    let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&folder);
+    let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&directory);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
@@ -169,18 +169,18 @@ fn a_dead_leader_is_replaced_and_nothing_acknowledged_is_lost() {
         check_counter(&client, 30).await;
     });
     stop(cluster);
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 #[test]
 fn a_restarted_replica_catches_up_by_slots_or_by_snapshot() {
-    let folder = folder("replica");
+    let directory = directory("replica");
     let protocol = protocol();
     // Replicas keep only four slots, so one that missed more needs a snapshot, in several chunks.
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3])
         .with_param("keep", Value::Int(4))
         .with_param("piece_bytes", Value::Int(10))
-        .durable_in(&folder);
+        .durable_in(&directory);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
@@ -201,7 +201,7 @@ fn a_restarted_replica_catches_up_by_slots_or_by_snapshot() {
         assert_eq!(get(&client, "m").await, Some(7));
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 /// A client whose timeout exceeds the leader's timeout for a membership change.
@@ -222,15 +222,16 @@ fn a_dead_node_cannot_join_if_that_leaves_no_live_majority() {
         let client = patient(&cluster).await;
         increments(&client, "n", 1, 2).await;
         cluster.crash(NodeIndex(PROPOSERS));
-        let count =
-            |seat, count| client.membership(vec![multi_paxos::acceptor::from_index(seat)], Vec::new(), count);
+        let count = |member_slot, count| {
+            client.membership(vec![multi_paxos::acceptor::from_index(member_slot)], Vec::new(), count)
+        };
         let refused = count(3, true).await;
         assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         increments(&client, "n", 1, 2).await;
-        says(&cluster, "warning", "acceptor.0 is a voting member, but does not vote");
+        wait_for_text(&cluster, "warning", "acceptor.0 is a voting member, but does not vote");
         // Follow the refusal's advice: remove the dead acceptor first.
         assert_eq!(count(0, false).await.expect("two are a majority of two").0.len(), 2);
-        says(&cluster, "warning", "only two");
+        wait_for_text(&cluster, "warning", "only two");
         let refused = count(1, false).await;
         assert!(
             matches!(&refused, Err(CallError::Refused(why)) if why.contains("must count")),
@@ -253,8 +254,9 @@ fn no_replica_leaves_just_after_another_has_died() {
         cluster.crash(NodeIndex(REPLICA_0));
         // After these commands, the dead replica's last messages have arrived.
         increments(&client, "n", 1, 2).await;
-        let remove =
-            |seat| client.membership(Vec::new(), vec![multi_paxos::replica::from_index(seat)], false);
+        let remove = |member_slot| {
+            client.membership(Vec::new(), vec![multi_paxos::replica::from_index(member_slot)], false)
+        };
         let refused = remove(1).await;
         assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         assert_eq!(remove(0).await.expect("the others are there").1.len(), 2);
@@ -286,13 +288,13 @@ fn members_change_while_clients_write() {
 
     runtime().block_on(async {
         let client = Client::connect(&deployment).await.expect("connect");
-        says(&cluster, "warning", "replica.4 runs, but is not a voting member");
-        let both = |seats: Range<u32>| -> (Vec<_>, Vec<_>) {
-            let acceptors = seats.clone().map(multi_paxos::acceptor::from_index).collect();
-            (acceptors, seats.map(multi_paxos::replica::from_index).collect())
+        wait_for_text(&cluster, "warning", "replica.4 runs, but is not a voting member");
+        let both = |member_slots: Range<u32>| -> (Vec<_>, Vec<_>) {
+            let acceptors = member_slots.clone().map(multi_paxos::acceptor::from_index).collect();
+            (acceptors, member_slots.map(multi_paxos::replica::from_index).collect())
         };
-        let count = async |seats: Range<u32>, count: bool, then: Range<u32>| {
-            let (acceptors, replicas) = both(seats);
+        let count = async |member_slots: Range<u32>, count: bool, then: Range<u32>| {
+            let (acceptors, replicas) = both(member_slots);
             assert_eq!(client.membership(acceptors, replicas, count).await.expect("granted"), both(then));
         };
         let (changed, mut written) = (Cell::new(false), 0);
@@ -308,9 +310,9 @@ fn members_change_while_clients_write() {
             }
         };
         tokio::join!(changes, writes);
-        for seat in 0..3 {
-            cluster.crash(NodeIndex(PROPOSERS + seat));
-            cluster.crash(NodeIndex(PROPOSERS + 6 + seat));
+        for member_slot in 0..3 {
+            cluster.crash(NodeIndex(PROPOSERS + member_slot));
+            cluster.crash(NodeIndex(PROPOSERS + 6 + member_slot));
         }
         increments(&client, "n", 4, 5).await;
         check_counter(&client, written + 20).await;
@@ -342,14 +344,14 @@ fn the_queue_of_commands_without_a_leader_is_bounded() {
     let deployment =
         Deployment::local(protocol.as_ref(), &[1, 3, 3]).with_param("keep_bytes", Value::Int(10));
     let mut cluster =
-        LocalCluster::start(protocol.clone(), deployment.durable_in(&folder("waits"))).expect("start");
+        LocalCluster::start(protocol.clone(), deployment.durable_in(&directory("waits"))).expect("start");
     (0..4).for_each(|node| _ = cluster.crash(NodeIndex(node)));
     cluster.restart(NodeIndex(0)).expect("starts");
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
-        let hasty = client.with_timeout(Duration::from_millis(50));
+        let impatient = client.with_timeout(Duration::from_millis(50));
         for n in 0..10 {
-            assert!(hasty.submit(Command::Put("k".into(), number(n))).await.is_err());
+            assert!(impatient.submit(Command::Put("k".into(), number(n))).await.is_err());
         }
         let waiting = Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0))
             .and_then(|mut control| control.rows("waiting"));

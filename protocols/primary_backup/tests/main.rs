@@ -6,4 +6,4 @@ mod transcripts;
 
 // The rules that `simulated` includes find these at the root of the crate.
 use anabranch_primary_backup::kv;
-use simulated::{counts, safe};
+use simulated::{same_epoch, stored_by_all};

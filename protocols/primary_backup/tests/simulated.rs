@@ -18,7 +18,7 @@ mod rules;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-enum Mistake {
+enum Bug {
     /// Servers accept messages of any epoch.
     Unfenced = 1,
     /// A command is executed although one server lacks it.
@@ -27,16 +27,16 @@ enum Mistake {
 
 /// The active bug. It is global, because the functions that rules call take no context. A run depends on no other
 /// state.
-static MADE: AtomicU8 = AtomicU8::new(0);
+static ACTIVE_BUG: AtomicU8 = AtomicU8::new(0);
 
-fn made(mistake: Mistake) -> bool {
-    MADE.load(Ordering::SeqCst) == mistake as u8
+fn is_active(bug: Bug) -> bool {
+    ACTIVE_BUG.load(Ordering::SeqCst) == bug as u8
 }
-pub fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
-    made(Mistake::Unfenced) || anabranch_primary_backup::counts(said, now)
+pub fn same_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
+    is_active(Bug::Unfenced) || anabranch_primary_backup::same_epoch(message, current)
 }
-pub fn safe(without: u64) -> bool {
-    anabranch_primary_backup::safe(without.saturating_sub(u64::from(made(Mistake::OneLacks))))
+pub fn stored_by_all(missing: u64) -> bool {
+    anabranch_primary_backup::stored_by_all(missing.saturating_sub(u64::from(is_active(Bug::OneLacks))))
 }
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
@@ -81,30 +81,27 @@ fn it_serves_while_servers_do_not_reach_each_other() {
     faults::links_are_cut(&tester(shipped).unwrap(), &workload(shipped));
 }
 
-fn noticed(mistake: Mistake) {
+fn assert_detected(bug: Bug) {
     static ONE: Mutex<()> = Mutex::new(());
     let _alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    MADE.store(mistake as u8, Ordering::SeqCst);
+    ACTIVE_BUG.store(bug as u8, Ordering::SeqCst);
     let broken = rules::primary_backup::protocol();
     // Skip shrinking, which takes a hundred times as long as finding the bug.
     let options = Options { compare: 0, shrink: 0, ..options(3000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
     let events = report.events;
-    let failure = report.failure.unwrap_or_else(|| panic!("{mistake:?} got away: {events} events"));
-    println!("{mistake:?}, {events} events: {failure}");
+    let failure = report.failure.unwrap_or_else(|| panic!("{bug:?} got away: {events} events"));
+    println!("{bug:?}, {events} events: {failure}");
     let (_, violation) = failure.smallest();
-    assert!(
-        ["linearizable", "disagree", "broken"].contains(&&*violation.property),
-        "{mistake:?}: {violation}"
-    );
+    assert!(["linearizable", "disagree", "broken"].contains(&&*violation.property), "{bug:?}: {violation}");
 }
 
 #[test]
 fn a_server_that_stores_for_earlier_epochs_is_noticed() {
-    noticed(Mistake::Unfenced);
+    assert_detected(Bug::Unfenced);
 }
 
 #[test]
 fn a_command_that_one_server_lacks_is_noticed() {
-    noticed(Mistake::OneLacks);
+    assert_detected(Bug::OneLacks);
 }

@@ -52,12 +52,12 @@ fn test() {
     for (name, durability) in
         [("group-commit", Durability::GroupCommit), ("speculative", Durability::Speculative)]
     {
-        if option("--durability").is_some_and(|wanted| wanted != name) {
+        if option("--durability").is_some_and(|requested| requested != name) {
             continue;
         }
         println!("{name}:");
-        let folder = TempDir::new("kill");
-        Harness::new(&folder, durability, seed).run(rounds);
+        let directory = TempDir::new("kill");
+        Harness::new(&directory, durability, seed).run(rounds);
         // A failure skips this, so the data stays for debugging.
     }
 }
@@ -86,13 +86,13 @@ struct Harness {
 }
 
 impl Harness {
-    fn new(folder: &Path, durability: Durability, seed: u64) -> Harness {
+    fn new(directory: &Path, durability: Durability, seed: u64) -> Harness {
         let protocol = protocol();
         let mut deployment =
-            Deployment::local(protocol.as_ref(), &[1, PARTICIPANTS]).durable_in(&folder.join("data"));
+            Deployment::local(protocol.as_ref(), &[1, PARTICIPANTS]).durable_in(&directory.join("data"));
         deployment = deployment.with_param("patience", Value::Int(200));
         deployment.durability = durability;
-        deployment.events_dir = Some(folder.join("events"));
+        deployment.events_dir = Some(directory.join("events"));
         // Small enough for snapshots and truncation to happen now and then.
         deployment.limits.snapshot_bytes = 1 << 20;
         let options = LaunchOptions::this_program(&["node"]).expect("this program");
@@ -103,7 +103,7 @@ impl Harness {
             cluster,
             versions: vec![protocol.clone(); 1 + PARTICIPANTS as usize],
             client,
-            events: folder.join("events"),
+            events: directory.join("events"),
             random: Rng(seed),
             commit: protocol.requests()[0].tag,
             next: 0,
@@ -239,7 +239,7 @@ impl Harness {
     }
 
     /// Whether the node has no output left that waits for the disk.
-    fn has_told(&self, node: NodeIndex) -> bool {
+    fn has_delivered_events(&self, node: NodeIndex) -> bool {
         let version = &self.versions[node.0 as usize];
         let mut control =
             Control::connect(version.as_ref(), self.cluster.deployment(), node).expect("it runs");
@@ -263,7 +263,7 @@ impl Harness {
                 tables.iter().map(|&(node, table)| (node, table, self.rows(node, table).len())).collect();
             // Tables change at once, but the application gets its events only once the changes are durable.
             if left.iter().all(|&(_, _, rows)| rows == 0)
-                && (1..=PARTICIPANTS).all(|i| self.has_told(NodeIndex(i)))
+                && (1..=PARTICIPANTS).all(|i| self.has_delivered_events(NodeIndex(i)))
             {
                 return;
             }

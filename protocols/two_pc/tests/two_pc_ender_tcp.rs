@@ -94,16 +94,21 @@ fn it_answers_and_the_coordinator_carries_less() {
 
 #[test]
 fn parts_crash_and_nothing_is_lost() {
-    let folder = TempDir::new("ender");
+    let directory = TempDir::new("ender");
     let protocol: Arc<dyn Protocol> = Arc::new(two_pc_ender::protocol());
-    let deployment = deployment(protocol.as_ref(), 300).durable_in(&folder);
-    let told: Arc<Mutex<BTreeMap<Value, BTreeSet<u32>>>> = Arc::default();
-    let hearer = told.clone();
+    let deployment = deployment(protocol.as_ref(), 300).durable_in(&directory);
+    let delivered: Arc<Mutex<BTreeMap<Value, BTreeSet<u32>>>> = Arc::default();
+    let shared = delivered.clone();
     let observer = move |_| {
-        let told = hearer.clone();
+        let delivered = shared.clone();
         let observer = move |row: &DurableEvent<'_>| {
             let Value::Tuple(columns) = row.decode().expect("a row") else { panic!("a tuple") };
-            told.lock().expect("lock").entry(columns[1].clone()).or_default().insert(row.seat.instance);
+            delivered
+                .lock()
+                .expect("lock")
+                .entry(columns[1].clone())
+                .or_default()
+                .insert(row.position.instance);
         };
         Some(Box::new(observer) as Box<dyn Observer>)
     };
@@ -146,9 +151,9 @@ fn parts_crash_and_nothing_is_lost() {
         }
         committed.insert(Value::Bytes(payload("last")));
         let whole = || {
-            let told = told.lock().expect("lock");
-            let all = told.values().all(|at| at.len() == PARTICIPANTS as usize);
-            all && committed.iter().all(|c| told.contains_key(c))
+            let delivered = delivered.lock().expect("lock");
+            let all = delivered.values().all(|at| at.len() == PARTICIPANTS as usize);
+            all && committed.iter().all(|c| delivered.contains_key(c))
         };
         while !whole() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -161,7 +166,7 @@ fn parts_crash_and_nothing_is_lost() {
 /// The new partitions have lower incarnation numbers than the coordinator.
 #[test]
 fn streams_flow_after_a_rescale() {
-    let folder = TempDir::new("ender-rescaled");
+    let directory = TempDir::new("ender-rescaled");
     let protocol: Arc<dyn Protocol> = Arc::new(two_pc_ender::protocol());
     let serve = |deployment| {
         let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
@@ -171,7 +176,7 @@ fn streams_flow_after_a_rescale() {
         });
         stop(cluster);
     };
-    let deployment = deployment(protocol.as_ref(), 60_000).durable_in(&folder);
+    let deployment = deployment(protocol.as_ref(), 60_000).durable_in(&directory);
     serve(deployment.clone());
     anabranch::rescale::rescale(protocol.as_ref(), &deployment, "ender", 3).expect("rescaled");
     serve(deployment.with_partitions("ender", 3));

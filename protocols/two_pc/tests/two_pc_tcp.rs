@@ -90,16 +90,16 @@ fn a_dead_coordinator_leaves_it_unknown() {
 
 #[test]
 fn applied_events_are_delivered_again_after_a_restart() {
-    let folder = TempDir::new("two-pc");
+    let directory = TempDir::new("two-pc");
     let protocol = protocol();
-    let deployment = patient(protocol.as_ref(), 2).durable_in(&folder);
-    let told: Arc<Mutex<Vec<(u32, Value)>>> = Arc::default();
-    let hearer = told.clone();
+    let deployment = patient(protocol.as_ref(), 2).durable_in(&directory);
+    let delivered: Arc<Mutex<Vec<(u32, Value)>>> = Arc::default();
+    let shared = delivered.clone();
     let observer = move |_| {
-        let told = hearer.clone();
+        let delivered = shared.clone();
         let observer = move |row: &DurableEvent<'_>| {
             let Value::Tuple(columns) = row.decode().expect("a row") else { panic!("a tuple") };
-            told.lock().expect("lock").push((row.seat.instance, columns[1].clone()));
+            delivered.lock().expect("lock").push((row.position.instance, columns[1].clone()));
         };
         Some(Box::new(observer) as Box<dyn Observer>)
     };
@@ -108,7 +108,7 @@ fn applied_events_are_delivered_again_after_a_restart() {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
         assert_eq!(client.commit(payload("one")).await, Ok(true));
         let all = || {
-            let mut all = told.lock().expect("lock").clone();
+            let mut all = delivered.lock().expect("lock").clone();
             all.sort();
             all
         };

@@ -21,8 +21,8 @@ struct World {
 }
 
 fn node(layout: &Arc<Layout>, i: u32, incarnation: u64) -> Box<dyn Node> {
-    let seat = layout.seat(NodeIndex(i)).unwrap();
-    two_pc::protocol().node(Setup { incarnation, ..Setup::first(layout.clone(), seat) })
+    let position = layout.position(NodeIndex(i)).unwrap();
+    two_pc::protocol().node(Setup { incarnation, ..Setup::first(layout.clone(), position) })
 }
 
 impl World {
@@ -186,7 +186,7 @@ fn thunks_evaluate_the_programs_expressions() {
     let protocol = two_pc::protocol();
     let env = anabranch::core::node::Env {
         layout: Arc::new(Layout::of(&[1, 3])),
-        seat: NodePosition { role: 1, instance: 2, partition: 0 },
+        position: NodePosition { role: 1, instance: 2, partition: 0 },
         params: [("patience".to_string(), Value::Int(500))].into(),
     };
     let payload = |text: &'static [u8]| [Value::Bytes(Bytes::from_static(text))];
