@@ -144,8 +144,8 @@ anabranch::protocol! {
         event applied(account: String, key: String, op: Op, n: i64);
         event respond(req: Req, outcome: Outcome);
         on turn(a, Job::Change(who, key, op)),
-            let (outcome, amount) = evaluate(&a, &op, done[a, key, op.ends_hold()].map(|(did, _)| did), free[a],
-                total_held[a].unwrap_or(0), held[a, key].map(|(n, _)| n)) {
+            let (outcome, amount) = evaluate(&a, &op, done[a, key, op.ends_hold()].map(|(did, _)| did),
+                free[a], total_held[a].unwrap_or(0), held[a, key].map(|(n, _)| n)) {
             respond(req, outcome) <= let Some(req) = who, if amount.is_none() || op.to().is_none();
             applied(a, key, op, n) <= let Some(n) = amount, if op.to().is_none();
             begin(a, to, (who, key, op, n)) <= let Some(n) = amount, let Some(to) = op.to();
