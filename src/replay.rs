@@ -3,25 +3,26 @@
 use crate::Protocols;
 use crate::args::{Format, Replay};
 use crate::deployment::named;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result};
 use crate::library::checks::usual_checks;
-use crate::verify::after_a_while;
+use crate::verify::print_after_delay;
 use anabranch_verifier::diagram;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::trace::Detail;
+use anyhow::Context;
 
 /// Runs the subcommand.
 pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     let text = crate::source::read(&args.file)?;
-    let wrong = |message: String| CommandError::usage(format!("{}: {message}", args.file.display()));
-    let file = Counterexample::parse(&text).map_err(|e| wrong(e.to_string()))?;
+    let name = || args.file.display().to_string();
+    let file = Counterexample::parse(&text).with_context(name).or_usage()?;
     let protocol = named(protocols, &file.protocol)?;
-    let plan = file.plan(protocol).map_err(|e| wrong(e.to_string()))?;
-    let tester = file.tester(protocol, &usual_checks(protocol)).map_err(|e| wrong(e.to_string()))?;
+    let plan = file.plan(protocol).with_context(name).or_usage()?;
+    let tester = file.tester(protocol, &usual_checks(protocol)).with_context(name).or_usage()?;
     if file.fingerprint != format!("{:016x}", protocol.fingerprint()) {
         eprintln!("note: `{}` has changed since this counterexample was found", file.protocol);
     }
-    let replaying = after_a_while("still replaying: every tick is interpreted to find the rules that fired. A counterexample that `verify` has shrunk replays faster".into());
+    let replaying = print_after_delay("still replaying: every tick is interpreted to find the rules that fired. A counterexample that `verify` has shrunk replays faster".into());
     let (outcome, mut trace) = tester.replay(&plan);
     drop(replaying);
     trace.about.push(format!("found: {}: {}", file.property, file.says.lines().next().unwrap_or_default()));
@@ -33,11 +34,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     }
     if let Some(path) = &args.test {
         let protocol = format!("{}::protocol()", protocol.module());
-        crate::source::write_output(
-            &args.file,
-            path,
-            &file.as_test(&tester, &protocol, &args.file.display().to_string()),
-        )?;
+        crate::source::write_output(&args.file, path, &file.as_test(&tester, &protocol, &name()))?;
         eprintln!(
             "wrote the test {}\n  check its two paths: `{protocol}` and the counterexample file\n  add `anabranch-verifier` to `dev-dependencies`",
             path.display()

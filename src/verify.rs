@@ -1,12 +1,13 @@
 //! `anabranch verify`: tests a protocol by deterministic simulation, by model checking, or against its original.
 
+mod exhaustive;
 mod report;
 mod scope;
 
 use crate::Protocols;
 use crate::args::Verify;
 use crate::deployment::named;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::library::checks::{usual_checks, usual_workload};
 use crate::source;
 use anabranch::core::node::{ParamInfo, Protocol};
@@ -14,14 +15,16 @@ use anabranch_lang::ir::Protocol as Rules;
 use anabranch_verifier::equivalence::check::{self, Checked, Judgement};
 use anabranch_verifier::equivalence::scopes::{counted, timers};
 use anabranch_verifier::eval::Items;
-use anabranch_verifier::explore::STATE_SPACE_ADVICE;
-use anabranch_verifier::explore::command::{Outcome, Settings, parse_requests};
+use anabranch_verifier::explore::{STATE_SPACE_ADVICE, Settings};
 use anabranch_verifier::sim::campaign::{Options, Progress, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
-use anabranch_verifier::sim::{Faults, Kind, Shape, Tester};
-use anabranch_verifier::workload::Request;
+use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, UntriedKind};
+use anabranch_verifier::workload::{Request, parse_requests};
+use anabranch_verifier::world::SetupError;
 use anabranch_verifier::world::system::rules_of;
-use report::{bar, print_report, save, show, slow, to_json};
+use anyhow::Context;
+use exhaustive::Summary;
+use report::{bar, print_report, save, show, slow_campaign_hint, to_json};
 use scope::{clients, instances, keys, limits, params, partitions, scope, set_default};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -36,51 +39,49 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         return from_source(args);
     }
     if !args.rust.is_empty() {
-        return Err(CommandError::usage(
+        return Err(usage(
             "`--rust` is for a protocol in a source file: a compiled protocol already includes its Rust code",
         ));
     }
     let protocol = named(protocols, &args.protocol)?;
-    let unfit = protocol.functions().map_or_else(Vec::new, |functions| functions.check(&protocol.calls()));
-    unfit
+    let problems = protocol.functions().map_or_else(Vec::new, |functions| functions.check(&protocol.calls()));
+    problems
         .iter()
         .for_each(|problem| eprintln!("warning: the nodes of this protocol would not start: {problem}"));
     let rules = &compiled_rules(protocol)?;
     if let Some(base) = &args.against {
         let base = named(protocols, base)?;
         let params = params(args, &[base, protocol], BTreeMap::new())?;
-        let compare = |wanted: &_| check::of_compiled(base, protocol, &params, wanted);
+        let compare = |options: &_| check::of_compiled(base, protocol, &params, options);
         return against(args, rules, &compiled_rules(base)?, &Request::all(base), compare);
     }
     if args.exhaustive {
         let params = params(args, &[protocol], BTreeMap::new())?;
-        return model_check(args, rules, |wanted| {
-            let mut told = Settings { params, ..wanted }.explore(protocol)?;
+        return model_check(args, rules, |settings| {
+            let settings = Settings { params, ..settings };
+            let mut summary = Summary::new(&settings.explore(protocol)?, &settings, &[]);
             if !usual_checks(protocol).is_empty() {
                 let what = "the checks of client histories, which only simulation runs";
-                told.text += &format!("left out: {what}\n");
-                told.json["left_out"] = what.into();
+                summary.text += &format!("left out: {what}\n");
+                summary.json["left_out"] = what.into();
             }
-            Ok(told)
+            Ok(summary)
         });
     }
     if !args.ask.is_empty() {
         let text = "`--ask` is for `--exhaustive` and `--against`\n  help: in simulation, give argument values with `--arg`";
-        return Err(CommandError::usage(text));
+        return Err(usage(text));
     }
     if args.speculative && protocol.is_sharded() {
-        return Err(CommandError::usage(
+        return Err(usage(
             "a sharded protocol cannot use speculative durability\n  help: leave out `--speculative`",
         ));
     }
     let (layout, params, deployed) = scope(args, protocol, rules)?;
-    let faults = Faults::parse(&args.faults).map_err(CommandError::usage)?;
+    let faults = Faults::parse(&args.faults).or_usage()?;
     if let Some(name) = args.may_wait.iter().find(|name| protocol.requests().iter().all(|r| r.name != *name))
     {
-        return Err(CommandError::usage(format!(
-            "--may-wait: `{}` has no request `{name}`",
-            protocol.name()
-        )));
+        return Err(usage(format!("--may-wait: `{}` has no request `{name}`", protocol.name())));
     }
     let tester = || {
         let mut tester = Tester::new(protocol, layout.clone(), params.clone())?;
@@ -88,16 +89,13 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         tester.may_wait = args.may_wait.clone();
         Ok(usual_checks(protocol).into_iter().fold(tester, Tester::with_check))
     };
-    let first = tester().map_err(|problems: Vec<String>| CommandError::usage(problems.join("\n")))?;
+    let first = tester().map_err(|problems: Vec<String>| usage(problems.join("\n")))?;
     let mut workload = usual_workload(protocol, first.layout.clone(), &params);
     for given in &args.arg {
-        workload.add_argument(protocol, given).map_err(|e| CommandError::usage(format!("--arg: {e}")))?;
+        workload.add_argument(protocol, given).context("--arg").or_usage()?;
     }
     if workload.is_empty() {
-        return Err(CommandError::usage(format!(
-            "`{}` has no requests, so there is nothing to simulate",
-            protocol.name()
-        )));
+        return Err(usage(format!("`{}` has no requests, so there is nothing to simulate", protocol.name())));
     }
     let options = Options {
         seeds: args.seeds.unwrap_or(1000),
@@ -139,7 +137,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         {
             let long = "still shrinking; the file always holds the smallest counterexample so far, so Ctrl-C is safe";
             *running.lock().expect("the lock is not poisoned") =
-                bar.is_hidden().then(|| after_a_while(long.into()));
+                bar.is_hidden().then(|| print_after_delay(long.into()));
             let saved = tester().ok().and_then(|tester| save(&args.out, &tester, failure).ok());
             let path = saved
                 .map(|path| first_saved.get_or_init(|| path))
@@ -161,9 +159,9 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     };
     // Without a terminal there is no progress bar, so print a hint instead.
     *running.lock().expect("the lock is not poisoned") =
-        (bar.is_hidden() && !args.json).then(|| after_a_while(slow(&first)));
+        (bar.is_hidden() && !args.json).then(|| print_after_delay(slow_campaign_hint(&first)));
     let mut report = campaign(&tester, &workload, &options, &on_progress)
-        .map_err(|problems| CommandError::usage(problems.join("\n")))?;
+        .map_err(|problems| usage(problems.join("\n")))?;
     drop(running);
     bar.finish_and_clear();
     if !args.json && protocol.requests().iter().any(|request| request.gone.is_some()) {
@@ -199,8 +197,9 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     if refused > 2 * answered && answered < 5 * report.passed && report.failure.is_none() {
         report.untried.insert(
             0,
-            "much of the behaviour after a response, because most requests were refused or not executed"
-                .into(),
+            UntriedKind::Other.entry(
+                "much of the behaviour after a response, because most requests were refused or not executed",
+            ),
         );
     } else if refused > answered && report.failure.is_none() {
         report.left_out.push(
@@ -228,7 +227,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
 }
 
 fn compiled_rules(protocol: &dyn Protocol) -> Result<Rules> {
-    rules_of(protocol, &BTreeMap::new()).map_err(CommandError::usage)
+    rules_of(protocol, &BTreeMap::new()).or_usage()
 }
 
 /// Model-checks or compares protocols from source files, without compiling them.
@@ -240,17 +239,14 @@ fn from_source(args: &Verify) -> Result {
             .filter(|_| !Path::new(given).is_file())
             .map_or((given, None), |(file, name)| (file, Some(name)));
         let (path, text) = (Path::new(file), source::read(Path::new(file))?);
-        let mut rules = source::one(path, &text, name).map_err(|error| CommandError {
-            message: error.message.replace("--protocol", "FILE:NAME"),
-            ..error
-        })?;
+        let mut rules = source::choose(path, &text, name, "FILE:NAME")?;
         for given in &args.param {
             if set_default(&mut rules, given)? {
                 unknown.retain(|other| *other != given);
             }
         }
         source::add_items(&mut items, path, &text, &rules);
-        Ok::<_, CommandError>((rules, file.to_string()))
+        anyhow::Ok((rules, file.to_string()))
     };
     let (rules, file) = read(&args.protocol)?;
     let base = args.against.as_deref().map(read).transpose()?;
@@ -260,23 +256,23 @@ fn from_source(args: &Verify) -> Result {
     if let Some(given) = unknown.first() {
         let all = String::from_iter(rules.params.iter().map(|param| format!(" {}=VALUE", param.name)));
         let help = if all.is_empty() { " none".into() } else { all };
-        return Err(CommandError::usage(format!(
-            "--param: `{given}` sets no param\n  help: `{}` takes{help}",
-            rules.name
-        )));
+        return Err(usage(format!("--param: `{given}` sets no param\n  help: `{}` takes{help}", rules.name)));
     }
     match base {
         Some((mut base, _)) => {
             if base.name == rules.name {
                 base.name += "_base";
             }
-            let compare = |wanted: &_| check::of_files(&base, &rules, &items, wanted);
+            let compare = |options: &_| check::of_files(&base, &rules, &items, options);
             against(args, &rules, &base, &items.requests(&base), compare)
         }
         None if args.exhaustive => {
-            model_check(args, &rules, |wanted| wanted.explore_source(&rules, &items, &file))
+            let unchecked = "whether it compiles, and arithmetic errors in views and sums (model-check the compiled protocol for those)";
+            model_check(args, &rules, |settings| {
+                Ok(Summary::new(&settings.explore_source(&rules, &items, &file)?, &settings, &[unchecked]))
+            })
         }
-        None => Err(CommandError::usage(format!(
+        None => Err(usage(format!(
             "simulation needs a compiled protocol\n  help: `verify {} --exhaustive` model-checks the source file; in a crate made by `anabranch new`, `cargo anabranch verify {}` compiles and simulates it",
             args.protocol, rules.name
         ))),
@@ -287,9 +283,9 @@ fn from_source(args: &Verify) -> Result {
 fn model_check(
     args: &Verify,
     rules: &Rules,
-    explore: impl FnOnce(Settings) -> std::result::Result<Outcome, String>,
+    explore: impl FnOnce(Settings) -> std::result::Result<Summary, SetupError>,
 ) -> Result {
-    let wanted = Settings {
+    let settings = Settings {
         instances: instances(rules, args)?,
         partitions: partitions(rules, args)?,
         requests: args.requests.unwrap_or(args.clients.unwrap_or(2).max(2)) as usize,
@@ -305,27 +301,22 @@ fn model_check(
         keys: Some(keys),
         ..Settings::default()
     };
-    let seen = wanted.seen.clone();
+    let seen = settings.seen.clone();
     let fewer = "Use fewer nodes, requests or crashes to reduce the state space.";
     let mut advice = Some(if timers(rules).is_empty() { fewer } else { STATE_SPACE_ADVICE });
-    let searching = now_and_then(move || {
+    let searching = print_periodically(move || {
         let (seen, advice) = (seen.load(Ordering::Relaxed), advice.take().unwrap_or_default());
         let text = format!("still model checking: {seen} states so far. {advice}");
         Some(text.trim_end().into())
     });
-    let mut told = explore(wanted).map_err(CommandError::usage)?;
+    let mut summary = explore(settings).or_usage()?;
     drop(searching);
-    told.json["report"] = told.text.clone().into();
+    summary.json["report"] = summary.text.clone().into();
     match args.json {
-        true => println!("{}", told.json),
-        false => print!("{}", told.text),
+        true => println!("{}", summary.json),
+        false => print!("{}", summary.text),
     }
-    Ok(match told.code {
-        0 => Exit::Ok,
-        1 => Exit::Violation,
-        4 => Exit::Vacuous,
-        _ => Exit::Incomplete,
-    })
+    Ok(summary.exit)
 }
 
 /// Compares a scaled protocol with its original, `base`.
@@ -334,9 +325,9 @@ fn against(
     rules: &Rules,
     base: &Rules,
     requests: &[Request],
-    compare: impl FnOnce(&check::Options) -> std::result::Result<Checked, String>,
+    compare: impl FnOnce(&check::Options) -> std::result::Result<Checked, SetupError>,
 ) -> Result {
-    let wanted = check::Options {
+    let options = check::Options {
         budget: args.max_states.unwrap_or(check::USUAL),
         seed: args.first_seed,
         scripts: args.seeds.map(|n| n as usize),
@@ -349,14 +340,13 @@ fn against(
         limits: limits(base, &args.firings)?,
         repeats: args.repeats,
         together: args.together.unwrap_or(1),
-        asks: parse_requests(base, requests, &args.ask, args.clients.unwrap_or(1) as usize)
-            .map_err(CommandError::usage)?,
+        asks: parse_requests(base, requests, &args.ask, args.clients.unwrap_or(1) as usize).or_usage()?,
         defaults: BTreeMap::new(),
         fixed: args.param.iter().filter_map(|given| Some(given.split_once('=')?.0.trim().into())).collect(),
         ..check::Options::default()
     };
-    let checked = with_progress("a smaller `--max-states` finishes sooner", || compare(&wanted));
-    let checked = checked.map_err(CommandError::usage)?;
+    let checked = with_progress("a smaller `--max-states` finishes sooner", || compare(&options));
+    let checked = checked.or_usage()?;
     match args.json {
         true => println!("{}", checked.json()),
         false => print!("{checked}"),
@@ -380,13 +370,15 @@ pub(crate) fn with_progress<T>(help: &str, compare: impl FnOnce() -> T) -> T {
 }
 
 /// Prints `text` after ten seconds, unless the returned sender is dropped first.
-pub(crate) fn after_a_while(text: String) -> std::sync::mpsc::Sender<()> {
+pub(crate) fn print_after_delay(text: String) -> std::sync::mpsc::Sender<()> {
     let mut text = Some(text);
-    now_and_then(move || text.take())
+    print_periodically(move || text.take())
 }
 
 /// Prints `text()` every ten seconds, until the returned sender is dropped or `text` returns `None`.
-fn now_and_then(mut text: impl FnMut() -> Option<String> + Send + 'static) -> std::sync::mpsc::Sender<()> {
+fn print_periodically(
+    mut text: impl FnMut() -> Option<String> + Send + 'static,
+) -> std::sync::mpsc::Sender<()> {
     let (working, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         while ended.recv_timeout(Duration::from_secs(10)) == Err(RecvTimeoutError::Timeout)

@@ -1,12 +1,13 @@
 //! The progress and the report of a simulation campaign.
 
 use crate::args::Verify;
-use crate::exit::{CommandError, Result};
+use crate::exit::Result;
 use anabranch::core::node::Protocol;
-use anabranch_verifier::sim::Tester;
 use anabranch_verifier::sim::campaign::{Failure, Progress, Report};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::pace::longest_timer;
+use anabranch_verifier::sim::{Tester, UntriedKind};
+use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 /// The hint to print if a campaign takes long.
-pub(super) fn slow(tester: &Tester) -> String {
+pub(super) fn slow_campaign_hint(tester: &Tester) -> String {
     let timers = longest_timer(tester.ir(), &tester.params).map_or(String::new(), |(time, name)| {
         format!("\n  long timers (`{name}` starts at {time:?}) and long `within` bounds make runs longer: shorten them, with `--param NAME=VALUE` if they are params")
     });
@@ -50,9 +51,8 @@ pub(super) fn show(bar: &ProgressBar, progress: &Progress<'_>) {
 }
 
 pub(super) fn save(dir: &Path, tester: &Tester, failure: &Failure) -> Result<PathBuf> {
-    Counterexample::save(dir, tester, failure).map_err(|e| {
-        CommandError::failure(format!("a counterexample cannot be written to {}: {e}", dir.display()))
-    })
+    Counterexample::save(dir, tester, failure)
+        .with_context(|| format!("a counterexample cannot be written to {}", dir.display()))
 }
 
 pub(super) fn print_report(report: &Report, saved: Option<&Path>) {
@@ -64,17 +64,15 @@ pub(super) fn print_report(report: &Report, saved: Option<&Path>) {
         println!("left out: {left}");
     }
     const SHOWN: usize = 12;
-    for what in report.untried.iter().take(SHOWN) {
-        println!("not tried: {what}");
+    for entry in report.untried.iter().take(SHOWN) {
+        println!("not tried: {}", entry.text);
     }
     if report.untried.len() > SHOWN {
         println!("not tried: {} more items; `--json` lists them all", report.untried.len() - SHOWN);
     }
-    if report
-        .untried
-        .iter()
-        .any(|what| !what.starts_with("no message went from ") && !what.ends_with("`--param`"))
-    {
+    if report.untried.iter().any(|entry| {
+        !matches!(entry.kind, UntriedKind::Link | UntriedKind::Timer | UntriedKind::DisabledRule)
+    }) {
         println!(
             "  help: to reach rules that need specific request values, give `--arg NAME=VALUE` once per value\n  help: to try a crash at every tick, use `--exhaustive --crashes 1` (without speculation)"
         );
@@ -125,7 +123,7 @@ pub(super) fn to_json(protocol: &dyn Protocol, report: &Report, saved: Option<&P
         "faults": report.faults.0.iter().map(|(k, n)| (k.name(), *n)).collect::<BTreeMap<_, _>>(),
         "sometimes_held": report.held,
         "left_out": report.left_out,
-        "not_tried": report.untried,
+        "not_tried": Vec::from_iter(report.untried.iter().map(|entry| &entry.text)),
         "vacuous": report.vacuous,
         "elapsed_s": report.elapsed.as_secs_f64(),
         "messages_per_s": report.rate(),

@@ -1,7 +1,7 @@
 //! Reads what to verify from the options: layout, params, clients and bounds.
 
 use crate::args::Verify;
-use crate::exit::{CommandError, Result};
+use crate::exit::{OrUsage, Result, usage};
 use crate::source;
 use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
@@ -16,7 +16,7 @@ pub(super) type Setting = (Layout, BTreeMap<String, Value>, Option<(u64, bool)>)
 
 pub(super) fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Result<Setting> {
     if let Some(path) = &args.deployment {
-        let deployment = Deployment::load(path, protocol).map_err(|e| CommandError::usage(e.to_string()))?;
+        let deployment = Deployment::load(path, protocol).or_usage()?;
         let (layout, speculates) = (deployment.layout(), deployment.speculates(protocol));
         let roles =
             (0..layout.roles.len().min(63) as u16).filter(|role| !speculates[layout.first(*role) as usize]);
@@ -62,11 +62,11 @@ pub(super) fn params(
     for given in &args.param {
         let parsed =
             protocols.iter().map(|protocol| parse_param(*protocol, given)).reduce(|one, other| one.or(other));
-        all.extend(parsed.transpose().map_err(|e| CommandError::usage(format!("--param: {e}")))?);
+        all.extend(parsed.transpose().map_err(|e| usage(format!("--param: {e}")))?);
     }
     let mut declared = protocols.iter().flat_map(|protocol| protocol.params());
     match declared.find(|param| param.default.is_none() && !all.contains_key(param.name)) {
-        Some(ParamInfo { name, ty, .. }) => Err(CommandError::usage(format!(
+        Some(ParamInfo { name, ty, .. }) => Err(usage(format!(
             "the param `{name}: {ty}` has no default\n  help: set it with `--param {name}=VALUE`"
         ))),
         None => Ok(all),
@@ -81,13 +81,14 @@ fn usual_layout(
     params: &BTreeMap<String, Value>,
 ) -> Layout {
     let ir = rules_of(protocol, params).ok();
-    let wanted = |role: usize| match (&ir, RoleId(role as u32)) {
+    let preferred = |role: usize| match (&ir, RoleId(role as u32)) {
         (Some(ir), role) if ir.has_unrelated_instances(role) => 1 + u32::from(ir.is_named_to_others(role)),
         _ => 3,
     };
-    let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| wanted(role.index())));
+    let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| preferred(role.index())));
     let permitted = permitted.unwrap_or_default();
-    let size = |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| wanted(role));
+    let size =
+        |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| preferred(role));
     let layout = Layout::of(&(0..protocol.roles().len()).map(size).collect::<Vec<u32>>());
     // A `require` that calls functions cannot be solved, so try candidate layouts.
     let with_one = |role: usize| {
@@ -111,16 +112,14 @@ fn numbers(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     let mut all = BTreeMap::new();
     for given in given {
         let Some((role, n)) = number(given).filter(|&(_, n)| (1..=1000).contains(&n)) else {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "`{given}` is not a valid number of nodes: `--nodes` and `--partitions` take ROLE=N, such as role=3"
             )));
         };
         let roles = Vec::from_iter(rules.roles.iter().map(|role| role.name.as_str()));
         if !roles.contains(&role) {
             let (name, roles) = (&rules.name, roles.join(", "));
-            return Err(CommandError::usage(format!(
-                "`{name}` has no role `{role}`\n  help: the roles are {roles}"
-            )));
+            return Err(usage(format!("`{name}` has no role `{role}`\n  help: the roles are {roles}")));
         }
         all.insert(role.to_string(), n);
     }
@@ -132,7 +131,7 @@ pub(super) fn instances(rules: &Rules, args: &Verify) -> Result<BTreeMap<String,
     let all = numbers(rules, &args.nodes)?;
     let mut named = rules.roles.iter().filter(|role| all.contains_key(&role.name));
     match named.find_map(|role| Some((&role.name, &rules.role(role.part_of?).name))) {
-        Some((part, whole)) => Err(CommandError::usage(format!(
+        Some((part, whole)) => Err(usage(format!(
             "`{part}` is a part of `{whole}`, so it has the same number of instances\n  help: write `--nodes {whole}=N`, or `--partitions {part}=N`"
         ))),
         None => Ok(all),
@@ -143,7 +142,7 @@ pub(super) fn instances(rules: &Rules, args: &Verify) -> Result<BTreeMap<String,
 pub(super) fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     let all = numbers(rules, &args.partitions)?;
     match rules.roles.iter().find(|role| !role.partitioned && all.get(&role.name) > Some(&1)) {
-        Some(role) => Err(CommandError::usage(format!(
+        Some(role) => Err(usage(format!(
             "`{}` is not partitioned\n  help: use `--nodes` to give it more instances",
             role.name
         ))),
@@ -155,7 +154,7 @@ pub(super) fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String
 pub(super) fn clients(args: &Verify) -> Result<Option<usize>> {
     let requests = if args.ask.is_empty() { args.requests } else { Some(args.ask.len() as u32) };
     match args.clients.zip(requests).filter(|(clients, requests)| clients > requests) {
-        Some((clients, n)) => Err(CommandError::usage(format!(
+        Some((clients, n)) => Err(usage(format!(
             "{clients} clients need at least one request each, but the number of requests is {n}"
         ))),
         None => Ok(args.clients.map(|n| n as usize)),
@@ -164,11 +163,11 @@ pub(super) fn clients(args: &Verify) -> Result<Option<usize>> {
 
 /// Parses `--firings`: the maximum number of rows that fire per timer, as in `election=2`. `_` means all other timers.
 pub(super) fn limits(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
-    let wrong = |given: &String| {
+    let invalid = |given: &String| {
         format!("`{given}` is not a valid number of firings: write TIMER=N, such as timer=2")
     };
     let limit = |(timer, n): (&str, u32)| (timer.to_string(), n);
-    let named = given.iter().map(|g| number(g).map(limit).ok_or_else(|| CommandError::usage(wrong(g))));
+    let named = given.iter().map(|g| number(g).map(limit).ok_or_else(|| usage(invalid(g))));
     let mut named = named.collect::<Result<BTreeMap<_, _>>>()?;
     let others = named.remove("_").into_iter();
     let others = others.flat_map(|n| timers(rules).into_iter().map(move |timer| (timer, n)));
@@ -194,7 +193,7 @@ pub(super) fn set_default(rules: &mut Rules, given: &str) -> Result<bool> {
     // A string value needs no quotes.
     let (param, mut values) = (&rules.params[at], text.parse().into_iter().chain([text.into()]));
     let value = values.find_map(|value| source::constant(rules, param, &value));
-    let wrong = || CommandError::usage(format!("--param: `{text}` cannot be read as `{}`", param.ty.0));
-    rules.params[at].default = Some(value.ok_or_else(wrong)?);
+    let invalid = || usage(format!("--param: `{text}` cannot be read as `{}`", param.ty.0));
+    rules.params[at].default = Some(value.ok_or_else(invalid)?);
     Ok(true)
 }

@@ -247,11 +247,16 @@ fn facts(protocol: &Protocol, what: &str, expected: &Facts, found: &Facts) -> Op
     None
 }
 
-/// Runs `f`, and returns the panic message as an error if it panics.
-pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, String> {
+/// A panic that was caught, with its message.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Panic(pub String);
+
+/// Runs `f`, and returns its panic as an error.
+pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, Panic> {
     catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
         let text = payload.downcast_ref::<String>().map(String::as_str);
-        text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("(no message)").to_string()
+        Panic(text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("(no message)").to_string())
     })
 }
 
@@ -266,7 +271,7 @@ thread_local! {
 }
 
 /// Catches a panic without printing it. The caller reports it as a finding.
-pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, String> {
+pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, Panic> {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();

@@ -12,7 +12,7 @@
 //!
 //! ```
 //! use anabranch_verifier::eval::Items;
-//! use anabranch_verifier::explore::command::Settings;
+//! use anabranch_verifier::explore::{Outcome, Settings, Verdict};
 //!
 //! let text = "protocol register; role server;
 //!     request put(n: u64) -> () at server;
@@ -24,9 +24,12 @@
 //!     never lost(n) <= acknowledged(n) at s, !stored(n) at s;";
 //! let protocol = anabranch_lang::parse_str(text).protocol.expect("it has no errors");
 //! let options = Settings { crashes: 1, ..Settings::default() };
-//! let report = options.explore_source(&protocol, &Items::of_file(""), "register")?;
-//! assert!(report.text.contains("lost("), "{}", report.text);
-//! # Ok::<(), String>(())
+//! let Outcome::Explored(explored) = options.explore_source(&protocol, &Items::of_file(""), "register")? else {
+//!     panic!("a rule panicked");
+//! };
+//! let search = explored.searches.find(Verdict::Violation).expect("a crash loses the row");
+//! assert!(search.report.violations[0].message.contains("lost("), "{}", search.report);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! Below these modules are three engines behind `engine`: the reference interpreter `interp`, the plan executor

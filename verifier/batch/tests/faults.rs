@@ -38,7 +38,7 @@ fn faults_in_generated_code_are_noticed() {
                 anabranch_batch::choose(fault);
                 let inputs = Inputs::Drawn(Rng::new(seed * 100 + round), 25);
                 let ran = caught(|| run(&program, inputs, Some(&maker), &mut |_, _, _| {}));
-                ran.unwrap_or_else(|panic| Ran { difference: Some(panic), ..Ran::default() }).difference
+                ran.unwrap_or_else(|panic| Ran { difference: Some(panic.0), ..Ran::default() }).difference
             })
         };
         // Without a bug there must be no difference, or the other results mean nothing.

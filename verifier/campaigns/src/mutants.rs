@@ -11,6 +11,8 @@ use anabranch_lang::ir::*;
 use anabranch_lang::print::rule_text;
 use anabranch_verifier::equivalence::check::{Checked, Options, of_sources};
 use anabranch_verifier::eval::Items;
+use anabranch_verifier::world::SetupError;
+use anyhow::anyhow;
 use proc_macro2::{Literal as Number, TokenStream, TokenTree};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -257,12 +259,12 @@ impl Scaled {
     ///
     /// # Errors
     /// If a file cannot be read, or has no protocol without errors.
-    pub fn of_files(base: &Path, derived: &Path) -> Result<Scaled, String> {
+    pub fn of_files(base: &Path, derived: &Path) -> anyhow::Result<Scaled> {
         let read = |path: &Path| {
-            let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
+            let text = std::fs::read_to_string(path).map_err(|e| anyhow!("{}: {e}", path.display()))?;
             let first = anabranch_lang::parse_file(&text).into_iter().find_map(|f| f.outcome.protocol);
-            Ok::<_, String>((
-                first.ok_or_else(|| format!("{}: no protocol without errors", path.display()))?,
+            anyhow::Ok((
+                first.ok_or_else(|| anyhow!("{}: no protocol without errors", path.display()))?,
                 text,
             ))
         };
@@ -298,7 +300,7 @@ impl Scaled {
     ///
     /// # Errors
     /// As [`of_sources`].
-    pub fn compare(&self, derived: &Protocol, wanted: &Options) -> Result<Checked, String> {
+    pub fn compare(&self, derived: &Protocol, wanted: &Options) -> Result<Checked, SetupError> {
         of_sources(&self.base, derived, &self.items, wanted)
     }
 }

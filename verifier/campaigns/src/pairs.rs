@@ -3,7 +3,8 @@
 
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::Pair;
-use anabranch_verifier::world::{Call, Scope, System};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, SetupError, System};
 
 /// A pair of programs and the expected verdict.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +27,7 @@ pub struct Handwritten {
 
 impl Handwritten {
     /// Builds the pair, on the plan executor if `planned` and otherwise on the reference interpreter.
-    pub fn pair(&self, planned: bool) -> Result<Pair, String> {
+    pub fn pair(&self, planned: bool) -> Result<Pair, SetupError> {
         let system = |text: &str, instances: &[u32]| {
             let full = format!("protocol p;\n{text}");
             let system = match planned {

@@ -16,7 +16,8 @@ use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::file::{Counterexample, rerun};
 use anabranch_verifier::sim::shrink::shrink;
 use anabranch_verifier::sim::{CheckMaker, End, Faults, Kind, RunEnd, Runtime, Shape, Tester, Workload};
-use anabranch_verifier::world::{Call, Scope, System, World};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, System, World};
 use std::sync::Arc;
 
 /// A protocol with its layout, checks and faults.

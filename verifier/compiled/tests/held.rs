@@ -9,7 +9,8 @@ use anabranch_verifier::equivalence::{Budget, Pair, exhaustive};
 use anabranch_verifier::sim::campaign::{Options, campaign};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
-use anabranch_verifier::world::{Call, Scope, System};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, System};
 
 /// A `get` sees every `set` that was acknowledged before it.
 const WHOLE: &str = "protocol p; role c;

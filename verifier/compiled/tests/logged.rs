@@ -9,7 +9,8 @@ use anabranch_verifier::equivalence::{Budget, Pair, exhaustive};
 use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::{Check, Faults, RunEnd, Shape, Tester, Workload};
-use anabranch_verifier::world::{Call, Scope, System};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, System};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -78,7 +78,7 @@ mod queue {
 fn requests_use_values_from_earlier_responses() {
     let report = run(queue::queue::protocol(), &[3], 40, shape(Faults::none()));
     passes(&report);
-    assert!(report.untried.iter().all(|what| !what.contains("`ack`")), "{:?}", report.untried);
+    assert!(report.untried.iter().all(|what| !what.text.contains("`ack`")), "{:?}", report.untried);
 }
 
 mod bank {
@@ -305,8 +305,9 @@ fn an_unexercised_property_is_vacuous() {
     let report = run(empty::empty::protocol(), &[1], 60, shape(Faults::all()));
     assert_eq!(report.vacuous, ["`never large` reads `lost(x) at _`: no such row ever existed"], "{report}");
     assert_eq!(report.left_out, ["reorder: no rule sends a message"]);
-    let told =
-        |text: &str| assert!(report.untried.iter().any(|what| what.contains(text)), "{:?}", report.untried);
+    let told = |text: &str| {
+        assert!(report.untried.iter().any(|what| what.text.contains(text)), "{:?}", report.untried)
+    };
     told("lost(x) <= put(_, x)");
     told("`never both` reads `lost(x) at _`");
 }
@@ -579,7 +580,7 @@ fn a_retried_request_needs_a_response_across_a_crash() {
     let right = forgets(0, 10);
     passes(&right);
     assert!(
-        matches!(&right.untried[..], [off] if off.ends_with("needs another `--param`")),
+        matches!(&right.untried[..], [off] if off.text.ends_with("needs another `--param`")),
         "{:?}",
         right.untried
     );
@@ -664,7 +665,7 @@ fn unexercised_checks_and_properties_are_reported() {
     for request in ["checks `add`", "checks `decline`"] {
         assert!(report.vacuous.iter().any(|why| why.contains(request)), "{:?}", report.vacuous);
     }
-    assert!(report.untried.iter().any(|why| why.contains("`eventually done`")), "{:?}", report.untried);
+    assert!(report.untried.iter().any(|why| why.text.contains("`eventually done`")), "{:?}", report.untried);
 }
 
 #[test]
@@ -817,8 +818,8 @@ mod hourly {
 #[test]
 fn a_missing_instance_and_a_timer_that_no_run_outlasts_are_named() {
     let report = run(hourly::hourly::protocol(), &[1], 1, shape(Faults::none()));
-    assert!(report.untried[0].starts_with("`shared` compares two"), "{:?}", report.untried);
-    assert!(report.untried[1].starts_with("`expires` waits 3600s"), "{:?}", report.untried);
+    assert!(report.untried[0].text.starts_with("`shared` compares two"), "{:?}", report.untried);
+    assert!(report.untried[1].text.starts_with("`expires` waits 3600s"), "{:?}", report.untried);
 }
 
 mod restless {

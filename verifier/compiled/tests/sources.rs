@@ -7,7 +7,7 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
 use anabranch_verifier::equivalence::check::{Judgement, Options, USUAL, of_sources};
 use anabranch_verifier::eval::Items;
-use anabranch_verifier::world::{Call, told};
+use anabranch_verifier::workload::{Call, response_part};
 use std::path::{Path, PathBuf};
 
 fn files(folder: &Path, out: &mut Vec<PathBuf>) {
@@ -172,7 +172,7 @@ fn ids_are_tried_at_both_partitions() {
         }";
     let parse = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a protocol");
     let call = |request: &str, args| Call { request: request.into(), at: 0, args };
-    let token = || vec![told(0, &[], Value::Id(Id { route: 0, node: 0, serial: 0 }))];
+    let token = || vec![response_part(0, &[], Value::Id(Id { route: 0, node: 0, serial: 0 }))];
     let asks = vec![call("login", Vec::new()), call("logout", token()), call("check", token())];
     for partition in 0..2 {
         let wrong =

@@ -12,7 +12,8 @@ use anabranch_multi_paxos::kv::{Command, KvStore};
 use anabranch_multi_paxos::multi_paxos_scaled::multi_paxos_scaled;
 use anabranch_verifier::explore::Options;
 use anabranch_verifier::explore::search::search;
-use anabranch_verifier::world::{Call, History, Scope, System, World};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{History, Scope, System, World};
 use std::collections::BTreeMap;
 
 /// A request's name, the instance that receives it, and the command.

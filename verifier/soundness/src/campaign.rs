@@ -46,7 +46,7 @@ pub enum Outcome {
 pub fn check(program: &Protocol, plan: &Plan, options: &Options) -> (Outcome, String) {
     let work =
         || apply(program, plan).map_or_else(|refused| refused, |done| compare(program, &done, options));
-    caught(work).unwrap_or_else(|panic| (Outcome::Wrong, panic))
+    caught(work).unwrap_or_else(|panic| (Outcome::Wrong, panic.0))
 }
 
 fn apply(program: &Protocol, plan: &Plan) -> Result<Derivation, (Outcome, String)> {
@@ -145,7 +145,8 @@ impl Report {
         for depth in 0..DEPTH {
             // A program has far more cuts than keys, so only some are cut.
             let (mut accepted, has_cuts) = (Vec::new(), rng.percent(WITH_CUTS));
-            let mut all = caught(|| steps::all(&current)).unwrap_or_else(|panic| self.panicked(text, &panic));
+            let mut all =
+                caught(|| steps::all(&current)).unwrap_or_else(|panic| self.panicked(text, &panic.0));
             all.sort_by_cached_key(|_| rng.word());
             for step in all {
                 // Longer plans are sampled, since they repeat most of the steps that were tried alone.
@@ -172,14 +173,14 @@ impl Report {
                     ..Options::default()
                 };
                 let (outcome, why) = match caught(|| apply(&base, &plan))
-                    .unwrap_or_else(|panic| Err((Outcome::Wrong, panic)))
+                    .unwrap_or_else(|panic| Err((Outcome::Wrong, panic.0)))
                 {
                     Err(refused) => refused,
                     Ok(done) if !known.insert(print(&done.protocol)) => continue,
                     Ok(done) => {
                         let compared = caught(|| compare(&base, &done, &options));
                         accepted.push(done);
-                        compared.unwrap_or_else(|panic| (Outcome::Wrong, panic))
+                        compared.unwrap_or_else(|panic| (Outcome::Wrong, panic.0))
                     }
                 };
                 *self.outcomes.entry(name).or_default().entry(outcome).or_default() += 1;

@@ -11,7 +11,7 @@
 #![allow(clippy::arc_with_non_send_sync)]
 
 use anabranch_lang::ir::{Protocol, RoleId};
-use anabranch_verifier::world::System;
+use anabranch_verifier::world::{SetupError, System};
 use std::sync::Arc;
 
 pub mod campaign;
@@ -36,7 +36,7 @@ fn with_sizes<S: AsRef<str>>(p: &Protocol, sizes: &[(S, u32)]) -> Vec<u32> {
 }
 
 /// A protocol with the given numbers of instances, and two partitions for each partitioned role.
-fn system((p, sizes): (&Protocol, &[u32])) -> Result<System, String> {
+fn system((p, sizes): (&Protocol, &[u32])) -> Result<System, SetupError> {
     let mut system = System::of_protocol(Arc::new(p.clone()), sizes, true)?;
     for role in p.roles.iter().filter(|r| r.partitioned) {
         system = system.partitioned(&role.name, 2)?;

@@ -9,7 +9,9 @@ use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::plan;
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
-use anabranch_verifier::world::{Call, Scope};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, SetupError};
+use anyhow::{Context, Result, anyhow};
 use std::fmt;
 
 /// The expected outcome of a plan.
@@ -54,7 +56,7 @@ pub enum Outcome {
     /// The item, and the refusal's text.
     Refused(String, String),
     /// The result, compared with the program; an error if one of them does not run.
-    Accepted(Box<Protocol>, Result<Compared, String>),
+    Accepted(Box<Protocol>, Result<Compared, SetupError>),
 }
 
 impl fmt::Display for Outcome {
@@ -68,19 +70,19 @@ impl fmt::Display for Outcome {
 }
 
 /// Parses a program, or returns its first error.
-pub fn parse(text: &str) -> Result<Protocol, String> {
+pub fn parse(text: &str) -> Result<Protocol> {
     let parsed = anabranch_lang::parse_str(text);
     match parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
-        Some(error) => Err(format!("line {}: {}", error.primary.0.start().line, error.message)),
-        None => parsed.protocol.ok_or_else(|| "no protocol".into()),
+        Some(error) => Err(anyhow!("line {}: {}", error.primary.0.start().line, error.message)),
+        None => parsed.protocol.context("no protocol"),
     }
 }
 
 impl Pinned {
     /// Applies the plan, and compares the result with the program.
-    pub fn run(&self) -> Result<Outcome, String> {
+    pub fn run(&self) -> Result<Outcome> {
         let base = parse(&self.program)?;
-        let plan = plan::parse(&self.plan).map_err(|e| e.to_string())?;
+        let plan = plan::parse(&self.plan).map_err(|error| anyhow!("{error}"))?;
         Ok(match plan::apply(&base, &plan) {
             Err(stuck) => {
                 Outcome::Refused(stuck.refusal.item.to_string(), stuck.refusal.diagnostic.to_string())
@@ -93,7 +95,7 @@ impl Pinned {
     }
 
     /// Compares the program with another form of it.
-    pub fn compare(&self, base: &Protocol, other: &Protocol) -> Result<Compared, String> {
+    pub fn compare(&self, base: &Protocol, other: &Protocol) -> Result<Compared, SetupError> {
         let run = |p: &Protocol| system((p, &with_sizes(p, &self.sizes)));
         let pair = Pair { base: run(base)?, derived: run(other)?, scope: self.scope.clone() };
         exhaustive(&pair, Budget::default())
@@ -108,9 +110,9 @@ impl Pinned {
 
     /// Fails if the outcome is not the expected one, or the verifier cannot distinguish the wrong result from the
     /// program.
-    pub fn judge(&self) -> Result<(), String> {
+    pub fn judge(&self) -> Result<()> {
         if let Some(plain) = self.without_once() {
-            plain.judge().map_err(|e| format!("without `once`: {e}"))?;
+            plain.judge().map_err(|e| anyhow!("without `once`: {e}"))?;
         }
         let outcome = self.run()?;
         let as_wanted = match (&self.wanted, &outcome) {
@@ -120,19 +122,19 @@ impl Pinned {
             _ => false,
         };
         if !as_wanted && !self.open {
-            return Err(format!("wanted {:?}, but it is {outcome}", self.wanted));
+            return Err(anyhow!("wanted {:?}, but it is {outcome}", self.wanted));
         }
         let Some(wrong) = &self.wrong else { return Ok(()) };
         let compared = self.compare(&parse(&self.program)?, &parse(wrong)?)?;
         match compared.verdict {
             Verdict::Counterexample(_) => Ok(()),
-            _ => Err(format!("the wrong form cannot be told from the program: {compared}")),
+            _ => Err(anyhow!("the wrong form cannot be told from the program: {compared}")),
         }
     }
 }
 
 /// The plans of a page, each with the program before it.
-pub fn read(page: &str) -> Result<Vec<Pinned>, String> {
+pub fn read(page: &str) -> Result<Vec<Pinned>> {
     let mut found: Vec<Pinned> = Vec::new();
     let (mut title, mut program) = (String::new(), String::new());
     let (mut scope, mut sizes) = (Scope::default(), Vec::new());
@@ -140,12 +142,12 @@ pub fn read(page: &str) -> Result<Vec<Pinned>, String> {
     let mut wrong = false;
     let mut lines = page.lines().enumerate();
     while let Some((number, line)) = lines.next() {
-        let fail = |what: &str| format!("line {}: {what}", number + 1);
+        let fail = |what: &str| anyhow!("line {}: {what}", number + 1);
         if let Some(heading) = line.strip_prefix("## ").or_else(|| line.strip_prefix("### ")) {
             title = heading.into();
         } else if let Some(said) = line.strip_prefix("<!-- ").and_then(|l| l.strip_suffix(" -->")) {
             match said.split_once(": ") {
-                Some(("asks", asks)) => (scope, sizes) = asked(asks).map_err(|e| fail(&e))?,
+                Some(("asks", asks)) => (scope, sizes) = asked(asks).map_err(|e| fail(&e.to_string()))?,
                 Some(("without `once`", said)) => {
                     plain = Some(expected(said).ok_or_else(|| fail("no expectation"))?);
                 }
@@ -197,22 +199,22 @@ fn expected(said: &str) -> Option<(Expected, bool)> {
 }
 
 /// Parses `go(1, 2), get() | go(3); crashes 1; node 2`: each client's requests, the faults, and the instances of roles.
-fn asked(text: &str) -> Result<(Scope, Vec<(String, u32)>), String> {
+fn asked(text: &str) -> Result<(Scope, Vec<(String, u32)>)> {
     let mut parts = text.split(';');
-    let call = |text: &str| -> Result<Call, String> {
-        let (request, args) = text.trim().split_once('(').ok_or("a request is written `go(1)`")?;
+    let call = |text: &str| -> Result<Call> {
+        let (request, args) = text.trim().split_once('(').context("a request is written `go(1)`")?;
         let args = args.trim_end_matches(')').split(',').map(str::trim).filter(|a| !a.is_empty());
-        let args = args.map(|a| a.parse::<i128>().map(Value::Int).map_err(|e| e.to_string()));
-        Ok(Call { request: request.into(), at: 0, args: args.collect::<Result<_, String>>()? })
+        let args = args.map(|a| a.parse::<i128>().map(Value::Int).map_err(|error| anyhow!("{error}")));
+        Ok(Call { request: request.into(), at: 0, args: args.collect::<Result<_>>()? })
     };
     let script =
         |text: &str| text.split_inclusive(')').map(|c| call(c.trim_start_matches([',', ' ']))).collect();
     let clients = parts.next().unwrap_or_default().split('|').map(|c| script(c.trim()));
-    let mut scope = Scope { clients: clients.collect::<Result<_, String>>()?, ..Scope::default() };
+    let mut scope = Scope { clients: clients.collect::<Result<_>>()?, ..Scope::default() };
     let mut sizes = Vec::new();
     for part in parts {
-        let (what, n) = part.trim().split_once(' ').ok_or("a bound is written `crashes 1`")?;
-        let n: u32 = n.parse().map_err(|_| format!("`{n}` is no number"))?;
+        let (what, n) = part.trim().split_once(' ').context("a bound is written `crashes 1`")?;
+        let n: u32 = n.parse().map_err(|_| anyhow!("`{n}` is no number"))?;
         match what {
             "crashes" => scope.crashes = n,
             "timers" => scope.timers = n,

@@ -53,7 +53,7 @@ fn limits_that_no_scope_reaches_are_compared() {
         ))
     };
     let checked = of_sources(&with(100), &with(1000), &Items::default(), &Options::default());
-    assert!(checked.is_err_and(|why| why.contains("`most`")));
+    assert!(checked.is_err_and(|why| why.to_string().contains("`most`")));
 }
 
 /// In the original, the request and the response are one tick, so no crash can come between them.

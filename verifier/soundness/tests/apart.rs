@@ -5,7 +5,8 @@ use anabranch_rewriter::analysis::apart::apart;
 use anabranch_verifier::explore::search::search;
 use anabranch_verifier::explore::{Options, Order, Report};
 use anabranch_verifier::random::Rng;
-use anabranch_verifier::world::{Call, Scope, System, World};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, System, World};
 use std::collections::BTreeSet;
 
 const TWO_PC: &str = include_str!("../../testdata/two_pc.anabranch");

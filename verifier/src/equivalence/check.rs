@@ -33,10 +33,10 @@ use super::scopes::layout;
 use crate::eval::closed::none_guessed;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items, steps};
-use crate::workload::{Constants, Request, Requests};
+use crate::workload::{Call, Constants, Request, Requests};
 use crate::world::coverage::{rule_text, silent, texts_of};
 use crate::world::system::{plain, rules_of};
-use crate::world::{Call, System, is_effect};
+use crate::world::{SetupError, System, is_effect};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_lang::expr::idents;
@@ -142,7 +142,7 @@ pub fn check(
     readings: u64,
     requests: &Requests,
     options: &Options,
-) -> Result<Checked, String> {
+) -> Result<Checked, SetupError> {
     // Prepare each interpretation lazily, because that is slow for a large protocol.
     let all: Vec<OnceCell<Systems>> = (0..readings.max(1)).map(|_| OnceCell::new()).collect();
     let read = |variant: usize| all[variant].get_or_init(|| two(variant as u64));
@@ -152,10 +152,10 @@ pub fn check(
     let Systems { base: System { params: ours, .. }, derived: System { params: theirs, .. }, .. } = read(0);
     if let Some(name) = ours.keys().find(|name| theirs.get(*name).is_some_and(|value| *value != ours[*name]))
     {
-        return Err(format!(
+        return Err(SetupError::Incomparable(format!(
             "the param `{name}` has different defaults in `{}` and `{}`: rewrite again, or set it for both with `--param`",
             base.name, derived.name
-        ));
+        )));
     }
     let mut checked = Checked { named: !options.asks.is_empty(), ..Checked::default() };
     checked.unmodelled = read(0).derived.unmodelled();
@@ -214,10 +214,10 @@ pub fn check(
 }
 
 /// Whether the protocols have the roles and timers that the options name.
-fn fits(base: &Protocol, derived: &Protocol, options: &Options) -> Result<(), String> {
+fn fits(base: &Protocol, derived: &Protocol, options: &Options) -> Result<(), SetupError> {
     let role = |name: &String| base.roles.iter().chain(&derived.roles).any(|r| r.name == *name);
     if let Some(name) = options.instances.keys().chain(options.partitions.keys()).find(|name| !role(name)) {
-        return Err(format!("there is no role `{name}`"));
+        return Err(SetupError::UnknownRole(name.clone()));
     }
     crate::world::sizes::have_timers(&[base, derived], &options.limits)
 }
@@ -240,7 +240,7 @@ pub fn of_compiled(
     derived: &'static dyn node::Protocol,
     params: &BTreeMap<String, Value>,
     options: &Options,
-) -> Result<Checked, String> {
+) -> Result<Checked, SetupError> {
     if derived.is_sharded() {
         let rules = [rules_of(base, params)?, rules_of(derived, params)?];
         fits(&rules[0], &rules[1], options)?;
@@ -253,7 +253,7 @@ pub fn of_compiled(
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         let system = System::compiled(descriptor, &sizes, params)?.sized(layout);
         // In compiled nodes, random values depend on an expression's position, which differs between the protocols.
-        Ok::<System, String>(if system.draws() { system.on_executor() } else { system })
+        Ok::<System, SetupError>(if system.draws() { system.on_executor() } else { system })
     };
     let (original, new) = (system(base, params)?, system(derived, params)?);
     let fixed = fixed_params(&original.protocol, &new.protocol)
@@ -334,7 +334,7 @@ pub fn of_files(
     derived: &Protocol,
     items: &Items,
     options: &Options,
-) -> Result<Checked, String> {
+) -> Result<Checked, SetupError> {
     let [ours, theirs] = [base, derived].map(|p| {
         let types = |r: &Relation| {
             let RelationKind::Request(request) = &r.kind else { return None };
@@ -348,10 +348,10 @@ pub fn of_files(
     if let Some((name, _)) =
         ours.iter().find(|request| !theirs.contains(request) && !is_per_shard(&request.0))
     {
-        return Err(format!(
+        return Err(SetupError::Incomparable(format!(
             "`{}` has no request `{name}` with the same types as in the original protocol",
             derived.name
-        ));
+        )));
     }
     for p in [&with_fixed_params(base, derived), derived] {
         Closed::require_exact(p, items)?;
@@ -371,7 +371,8 @@ pub fn of_files(
     if checked.judgement() == Judgement::Different && checked.expensive.iter().any(one_sided) {
         checked = interpreted(base, derived, items, options)?;
     }
-    none_guessed(checked.symbols.iter().filter(|name| !checked.expensive.contains(*name))).map(|()| checked)
+    none_guessed(checked.symbols.iter().filter(|name| !checked.expensive.contains(*name)))?;
+    Ok(checked)
 }
 
 /// Compares two protocols as they are written, without compiling anything. `items` is the Rust around them. A function
@@ -384,7 +385,7 @@ pub fn of_sources(
     derived: &Protocol,
     items: &Items,
     options: &Options,
-) -> Result<Checked, String> {
+) -> Result<Checked, SetupError> {
     let (checked, expensive) = steps::limited(|| interpreted(base, derived, items, options));
     let mut checked = checked?;
     checked.symbols =
@@ -398,7 +399,7 @@ fn interpreted(
     derived: &Protocol,
     items: &Items,
     options: &Options,
-) -> Result<Checked, String> {
+) -> Result<Checked, SetupError> {
     let deployed = |mut p: Protocol| {
         for param in &mut p.params {
             param.default = options.defaults.get(&param.name).cloned().or(param.default.take());
@@ -408,10 +409,10 @@ fn interpreted(
     let (base, derived) = (deployed(with_fixed_params(base, derived))?, deployed(derived.clone())?);
     [&base, &derived].into_iter().for_each(|p| Closed::learn(p, items));
     if let Some(machine) = base.machines.first().filter(|_| derived.is_sharded()) {
-        return Err(format!(
+        return Err(SetupError::Unsupported(format!(
             "only compiled code shows whether the keys of the state machine `{}` are independent",
             machine.name
-        ));
+        )));
     }
     let mut all = items.requests(&base);
     all.retain(|request| {
@@ -423,9 +424,9 @@ fn interpreted(
     let requests = Requests::new(all, &constants, places(&base, &derived, options));
     let closed = Closed::with_symbols(&base, items, 0);
     if let Some(what) = &closed.unsupported {
-        return Err(format!(
+        return Err(SetupError::Unsupported(format!(
             "{what} cannot be run from the source; `verify --against` compares compiled protocols"
-        ));
+        )));
     }
     let mut defaults = Closed::with_symbols(&derived, items, 0).defaults();
     defaults.extend(closed.defaults());

@@ -16,7 +16,7 @@ use super::walk::Run;
 use super::{Difference, describe};
 use crate::explore::Options;
 use crate::explore::search::{Decision, guided};
-use crate::world::ask::replaced;
+use crate::workload::call::replaced;
 use crate::world::intern::Interner;
 use crate::world::{Move, Moved, STEP, State, World};
 use anabranch_core::value::Value;

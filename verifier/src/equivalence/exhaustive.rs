@@ -6,12 +6,12 @@ use super::sample::{Runs, path_to, some_orders};
 use super::shrink::shrink;
 use super::walk::{End, Uniform};
 use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, scopes};
-use crate::explore::command::resends;
 use crate::explore::search::search;
 use crate::explore::{Options, Report};
 use crate::random::Rng;
 use crate::world::local::SEEDS;
-use crate::world::{History, Move, STEP, Scope, System, World};
+use crate::world::retries::resends;
+use crate::world::{History, Move, STEP, Scope, SetupError, System, World};
 use anabranch_lang::ir::{Head, Rule};
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(super) const WIDER: u32 = 8;
 ///
 /// # Errors
 /// As [`World::new`].
-pub fn exhaustive(pair: &Pair, budget: Budget) -> Result<Compared, String> {
+pub fn exhaustive(pair: &Pair, budget: Budget) -> Result<Compared, SetupError> {
     Ok(all_orders(&mut Worlds::new(pair)?, budget))
 }
 
@@ -288,7 +288,7 @@ impl Permitted {
     ///
     /// # Errors
     /// As [`World::new`].
-    pub fn of(base: &System, scope: &Scope, states: usize) -> Result<Permitted, String> {
+    pub fn of(base: &System, scope: &Scope, states: usize) -> Result<Permitted, SetupError> {
         let mut world = World::new(base.clone(), scopes(scope).0)?;
         let histories = Histories::of(&mut world, states);
         Ok(Permitted { world, histories, scope: scope.clone(), states })
@@ -304,7 +304,7 @@ impl Permitted {
     ///
     /// # Errors
     /// As [`World::new`].
-    pub fn compare(&mut self, derived: &System, states: usize) -> Result<Compared, String> {
+    pub fn compare(&mut self, derived: &System, states: usize) -> Result<Compared, SetupError> {
         let mut derived = World::new(derived.clone(), scopes(&self.scope).1)?;
         let first = self.histories.compare_all(&self.world, &mut derived, states);
         if !first.verdict.refuted() || !widen(&mut self.world, &derived) {

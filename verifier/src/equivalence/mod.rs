@@ -43,7 +43,7 @@ pub use exhaustive::{Permitted, all_orders, exhaustive};
 
 use crate::interp::MAX_DERIVATIONS;
 use crate::world::local::SEEDS;
-use crate::world::{Move, Scope, System, World};
+use crate::world::{Move, Scope, SetupError, System, World};
 use history::ClientHistory;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -227,7 +227,7 @@ impl Worlds {
     ///
     /// # Errors
     /// As [`World::new`].
-    pub fn new(pair: &Pair) -> Result<Worlds, String> {
+    pub fn new(pair: &Pair) -> Result<Worlds, SetupError> {
         let (base, derived) = scopes(&pair.scope);
         Ok(Worlds {
             base: World::new(pair.base.clone(), base)?,
@@ -239,7 +239,7 @@ impl Worlds {
     ///
     /// # Errors
     /// As [`World::again`].
-    pub fn again(&mut self, scope: &Scope) -> Result<(), String> {
+    pub fn again(&mut self, scope: &Scope) -> Result<(), SetupError> {
         let (mut base, derived) = scopes(scope);
         // Each part makes its choices with the seed of its own tick, so the original must be able to use any seed.
         base.seeds = SEEDS * scope.seeds;

@@ -10,7 +10,7 @@ use super::{Budget, Compared, Difference, Pair, Verdict, Worlds};
 use crate::explore::Options;
 use crate::explore::search::{Decision, search};
 use crate::random::Rng;
-use crate::world::{History, Move, Moved, STEP, State, World};
+use crate::world::{History, Move, Moved, STEP, SetupError, State, World};
 use std::collections::BTreeSet;
 
 pub use super::walk::settled;
@@ -53,7 +53,7 @@ pub fn random_run(world: &mut World, runs: Runs, seed: u64) -> (Vec<Move>, State
 ///
 /// # Errors
 /// As [`World::new`].
-pub fn sampled(pair: &Pair, runs: Runs, budget: Budget) -> Result<Compared, String> {
+pub fn sampled(pair: &Pair, runs: Runs, budget: Budget) -> Result<Compared, SetupError> {
     Ok(some_orders(&mut Worlds::new(pair)?, runs, budget))
 }
 

@@ -16,9 +16,10 @@
 use super::Worlds;
 use super::check::Options;
 use super::exhaustive::Histories;
+use crate::workload::Call;
 use crate::world::sizes::takes;
 pub use crate::world::sizes::{counted, layout, timers};
-use crate::world::{Call, Scope};
+use crate::world::{Scope, SetupError};
 use anabranch_lang::ir::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +49,7 @@ pub fn sizes(
     options: &Options,
     base: &Protocol,
     derived: &Protocol,
-) -> Result<Vec<BTreeMap<String, u32>>, String> {
+) -> Result<Vec<BTreeMap<String, u32>>, SetupError> {
     let each = |size: &dyn Fn(bool) -> u32| each_role(options, base, derived, size);
     let mut all = vec![each(&|takes| if takes { 1 } else { 2 })?];
     let largest = options.asks.is_empty().then(|| each(&|_| 2));
@@ -71,18 +72,18 @@ pub fn each_role(
     base: &Protocol,
     derived: &Protocol,
     size: &dyn Fn(bool) -> u32,
-) -> Result<BTreeMap<String, u32>, String> {
+) -> Result<BTreeMap<String, u32>, SetupError> {
     let chosen = |given, p: &Protocol| p.permitted_instances(&given, |role| size(takes(p, role.index())));
     let all = [base, derived].into_iter().fold(options.instances.clone(), chosen);
     if let Some(require) = base.forbids(&all).or_else(|| derived.forbids(&all)) {
-        return Err(format!(
+        return Err(SetupError::Scope(format!(
             "`require {require}` does not hold with the default params and any numbers of instances that were tried"
-        ));
+        )));
     }
     match all.iter().find(|(role, n)| **n > MOST_INSTANCES && !options.instances.contains_key(*role)) {
-        Some((role, n)) => Err(format!(
+        Some((role, n)) => Err(SetupError::Scope(format!(
             "`require` needs {n} instances of `{role}`, but at most {MOST_INSTANCES} can be compared"
-        )),
+        ))),
         None => Ok(all),
     }
 }
@@ -96,7 +97,7 @@ struct Fate {
     answered: bool,
 }
 
-fn fate(worlds: &mut Worlds, call: &Call, firings: &Firings, states: usize) -> Result<Fate, String> {
+fn fate(worlds: &mut Worlds, call: &Call, firings: &Firings, states: usize) -> Result<Fate, SetupError> {
     let clients = vec![vec![call.clone()]];
     let scope = Scope { clients, limits: firings.clone(), unhurried: true, ..Scope::default() };
     worlds.again(&scope)?;
@@ -114,7 +115,7 @@ pub fn required_timers(
     calls: &[Call],
     options: &Options,
     states: usize,
-) -> Result<(BTreeSet<String>, bool), String> {
+) -> Result<(BTreeSet<String>, bool), SetupError> {
     let timers = timers(&worlds.base.system.protocol);
     if timers.is_empty() {
         return Ok((timers, true));

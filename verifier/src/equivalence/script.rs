@@ -1,15 +1,11 @@
-//! Generates the scripts of requests on which two protocols are compared. Short scripts cover each request and pair.
+//! Chooses the shapes of the scripts on which two protocols are compared. Short scripts cover each request and pair.
 
 use super::check::Options;
 use crate::random::Rng;
-use crate::workload::text::respelled;
-use crate::workload::{After, GeneratedRequest, Requests};
-use crate::world::ask::replaced;
-use crate::world::{Call, told};
-use anabranch_core::data::Schema;
+use crate::workload::script::Script;
+use crate::workload::{Call, Requests};
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
-use std::collections::BTreeSet;
 
 /// The shape of a script.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -128,8 +124,7 @@ pub fn script(
     let mut script = Script::new(plan.clients, 60);
     for number in 0..plan.requests {
         let kind = plan.first.get(number).copied().flatten();
-        let own = script.clients[number % plan.clients].first();
-        let before = own.and_then(|(_, call)| call.args.first().cloned());
+        let before = script.first(number % plan.clients).and_then(|call| call.args.first().cloned());
         script.ask(&requests, kind, layout, roles, dice, |args, dice| {
             let (Some(bit), 1, Some(kind), Some(before)) = (plan.apart, number, kind, before) else { return };
             let partition = |key: &Value| (key.route() >> bit) & 1;
@@ -138,200 +133,4 @@ pub fn script(
         });
     }
     script.calls()
-}
-
-/// Generates a long script for one client. Most scripts use very few values and keep some arguments constant, so that
-/// the requests concern, for example, one course and several students, or two users who swap places.
-/// (Groce et al., *Swarm Testing*, ISSTA 2012.)
-pub fn long_script(
-    requests: &Requests,
-    length: usize,
-    layout: &Layout,
-    roles: &[usize],
-    dice: &mut Rng,
-) -> Vec<Call> {
-    let (mut script, mut requests) = (Script::new(1, 60), requests.clone());
-    if dice.percent(25) {
-        requests = requests.some(dice);
-    } else {
-        requests = requests.narrow(dice);
-        let columns: BTreeSet<&String> =
-            requests.all.iter().flat_map(|r| &r.args).map(|(name, _)| name).collect();
-        script.fixed = columns.into_iter().filter(|_| dice.percent(35)).cloned().collect();
-        script.same = 0;
-    }
-    (0..length).for_each(|_| script.ask(&requests, None, layout, roles, dice, |_, _| {}));
-    script.calls().remove(0)
-}
-
-/// A [`long_script`] whose strings also vary in case, or have a leading or trailing space.
-pub(super) fn respelled_script(
-    requests: &Requests,
-    length: usize,
-    layout: &Layout,
-    roles: &[usize],
-    dice: &mut Rng,
-) -> Vec<Call> {
-    let mut calls = long_script(requests, length, layout, roles, dice);
-    // Two spellings of the same string must occur together, so half of the scripts use a single alphabetic string.
-    let only = dice.percent(50).then_some("a");
-    let mut respell = |part: &Value| match part {
-        Value::Str(text) => Some(Value::str(&respelled(only.unwrap_or(text), dice))),
-        _ => None,
-    };
-    calls.iter_mut().flat_map(|call| &mut call.args).for_each(|arg| *arg = replaced(arg, &mut respell));
-    calls
-}
-
-/// The request that is inserted between the repetitions of another. It may read or reset their counter.
-pub(super) enum Between {
-    /// A request of this kind, with the same values for arguments of the same name.
-    Request(usize),
-    /// The repeated request, with the argument at this index replaced by a constant from the rules.
-    Argument(usize, Value),
-}
-
-impl Between {
-    /// All candidates to insert between the repetitions of request `kind`.
-    pub fn all(requests: &Requests, kind: usize) -> Vec<Between> {
-        let kinds = requests.all.len();
-        let mut all = Vec::from_iter((1..=kinds).map(|next| Between::Request((kind + next) % kinds)));
-        for (place, (_, schema)) in requests.all[kind].args.iter().enumerate().rev() {
-            all.extend(
-                requests.constants_of(schema).into_iter().map(|value| Between::Argument(place, value)),
-            );
-        }
-        all
-    }
-}
-
-/// Generates one request `times - 1` times, the `between` request, the first request three more times, and `between`
-/// again. A counter therefore crosses `times`, unless `between` resets it.
-///
-/// The repeated request has small arguments in round 0, and arbitrary ones in later rounds. In round 2, its last
-/// argument differs in each repetition, so that a set grows.
-pub(super) fn repeated_script(
-    requests: &Requests,
-    (kind, between): (usize, &Between),
-    times: usize,
-    round: usize,
-    layout: &Layout,
-    roles: &[usize],
-    dice: &mut Rng,
-) -> Vec<Call> {
-    let some = if round == 0 { requests.narrow(dice) } else { requests.some(dice) };
-    let mut script = Script::new(1, 100);
-    script.ask(&some, Some(kind), layout, roles, dice, |_, _| {});
-    if let Between::Request(other) = between {
-        script.ask(&some, Some(*other), layout, roles, dice, |_, _| {});
-    }
-    let calls = script.calls().remove(0);
-    let mut other = calls[calls.len() - 1].clone();
-    if let Between::Argument(place, value) = between {
-        other.args[*place] = value.clone();
-        requests.shorten(kind, &mut other.args);
-    }
-    let repetition = |number: usize| {
-        let mut call = calls[0].clone();
-        match call.args.last_mut().filter(|_| round == 2) {
-            Some(Value::Int(n)) => *n = number as i128,
-            Some(Value::Str(text)) => *text = format!("{text}{number}").into(),
-            _ => {}
-        }
-        call
-    };
-    let mut all = Vec::from_iter((0..times + 2).map(repetition));
-    all.insert(times - 1, other.clone());
-    all.push(other);
-    all
-}
-
-/// A script under construction. Requests are assigned to clients round-robin.
-#[derive(Clone)]
-pub(super) struct Script {
-    clients: Vec<Vec<(GeneratedRequest, Call)>>,
-    /// The argument values used so far, with their names and schemas.
-    met: Vec<((String, Schema), Value)>,
-    /// Probability, in percent, that an argument reuses the latest value with the same name and schema.
-    same: usize,
-    /// Names of the arguments that always reuse that value.
-    fixed: BTreeSet<String>,
-}
-
-impl Script {
-    pub fn new(clients: usize, same: usize) -> Script {
-        Script { clients: vec![Vec::new(); clients], met: Vec::new(), same, fixed: BTreeSet::new() }
-    }
-
-    /// Appends a request of the given kind, or of a random kind. `amend` makes the final changes to its arguments.
-    pub fn ask(
-        &mut self,
-        requests: &Requests,
-        kind: Option<usize>,
-        layout: &Layout,
-        roles: &[usize],
-        dice: &mut Rng,
-        amend: impl FnOnce(&mut [Value], &mut Rng),
-    ) {
-        let (number, clients) = (self.clients.iter().map(Vec::len).sum::<usize>(), self.clients.len());
-        let own = &mut self.clients[number % clients];
-        let asked = match kind {
-            Some(request) => requests.one(request, dice, number as u32),
-            None => requests.generate(dice, number as u32),
-        };
-        // Regenerate addresses: the value pool may have been built for other instance counts than this script.
-        let mut seated = |part: &Value| {
-            let Value::Addr(role, _) = *part else { return None };
-            Some(Value::Addr(
-                role,
-                dice.below(layout.roles[usize::from(role)].instances.max(1) as usize) as u32,
-            ))
-        };
-        let mut args = Vec::from_iter(asked.args.iter().map(|arg| replaced(arg, &mut seated)));
-        // Constants that the program mentions are likely to be special cases in it.
-        for (arg, (_, schema)) in args.iter_mut().zip(&requests.all[asked.request].args) {
-            if dice.percent(30)
-                && let Some(constant) = requests.constant(schema, dice)
-            {
-                *arg = constant;
-            }
-        }
-        requests.shorten(asked.request, &mut args);
-        // Usually reuse an earlier argument with the same name and schema: unrelated requests reveal little.
-        for (arg, column) in args.iter_mut().zip(&requests.all[asked.request].args) {
-            // An enum variant selects an action, and repeating the same action reveals the least.
-            let same = if matches!(column.1, Schema::Enum(..)) { 25 } else { self.same };
-            match self.met.iter().rev().find(|(known, _)| known == column) {
-                Some((_, value)) if dice.percent(same) || self.fixed.contains(&column.0) => {
-                    *arg = value.clone()
-                }
-                _ => self.met.push((column.clone(), arg.clone())),
-            }
-        }
-        for after in asked.after.iter().flat_map(After::all) {
-            // This client's earlier requests of that kind, latest first.
-            let earlier =
-                Vec::from_iter(own.iter().enumerate().rev().filter(|(_, (a, _))| a.request == after.request));
-            for (arg, part) in after.takes.iter().filter(|_| !earlier.is_empty()) {
-                let part = &requests.all[after.request].parts[*part];
-                part.places(&requests.all[asked.request].args[*arg], &mut args[*arg], |number, place| {
-                    let (operation, (_, call)) = earlier[after.which(earlier.len(), number)];
-                    let path = part.path(after.item + number);
-                    *place = match part.asked {
-                        true => call.args[path[0] as usize].clone(),
-                        false => told(operation, &path, place.clone()),
-                    };
-                });
-            }
-        }
-        amend(&mut args, dice);
-        let at = dice.below(layout.roles[roles[asked.request]].instances.max(1) as usize) as u32;
-        let call = Call { request: requests.all[asked.request].name.clone(), at, args };
-        own.push((asked, call));
-    }
-
-    /// Returns the requests of each client.
-    pub fn calls(self) -> Vec<Vec<Call>> {
-        self.clients.into_iter().map(|script| script.into_iter().map(|(_, call)| call).collect()).collect()
-    }
 }

@@ -9,9 +9,9 @@ pub(super) use observe::{Aspect, Observation, Observer};
 
 use crate::engine::Row;
 use crate::random::Rng;
-use crate::workload::BEGIN_MS;
+use crate::workload::{BEGIN_MS, Call};
 use crate::world::local::{Given2, Step as MacroStep};
-use crate::world::{Call, STEP, World};
+use crate::world::{STEP, World};
 use anabranch_core::id::Id;
 use anabranch_lang::ir;
 use rustc_hash::FxHashSet;

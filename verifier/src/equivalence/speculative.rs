@@ -5,7 +5,8 @@ use super::history::{ClientHistory, ClientOperation, named};
 use super::matching::{Matched, find};
 use crate::interp::MAX_DERIVATIONS;
 use crate::sim::{self, End, Faults, Kind, Outcome, Runtime, Shape, Tester, Workload};
-use crate::world::{Call, Scope, System, World};
+use crate::workload::Call;
+use crate::world::{Scope, SetupError, System, World};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Requests per run. With more, the model checker has too many states.
@@ -35,7 +36,7 @@ pub struct Speculated {
 ///
 /// # Errors
 /// If the model checker cannot run the protocol.
-pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Result<Speculated, String> {
+pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Result<Speculated, SetupError> {
     let instances: Vec<u32> = tester.layout.roles.iter().map(|role| role.instances).collect();
     let system = System::compiled(tester.protocol, &instances, tester.params.clone())?;
     let mut world = World::new(system.sized((*tester.layout).clone()), Scope::default())?;

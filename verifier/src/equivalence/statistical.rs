@@ -16,8 +16,9 @@ use super::timed::{self, Faults, Profile};
 use super::walk::{End, Run};
 use super::{Difference, Worlds};
 use crate::random::Rng;
+use crate::workload::Call;
 use crate::world::local::SEEDS;
-use crate::world::{Call, Scope, World};
+use crate::world::{Scope, SetupError, World};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs of the original before a difference is reported. [`LEAST`] suffice if more would take over [`STEPS`] macro-steps.
@@ -59,7 +60,11 @@ pub(super) enum Aspect {
 }
 
 /// Compares one run of a single client. Both worlds are [prepared](timed::prepare).
-pub(super) fn single(worlds: &mut Worlds, profile: Profile<'_>, dice: &mut Rng) -> Result<Outcome, String> {
+pub(super) fn single(
+    worlds: &mut Worlds,
+    profile: Profile<'_>,
+    dice: &mut Rng,
+) -> Result<Outcome, SetupError> {
     Sample { profile, ..Sample::default() }.compare(worlds, 0, dice)
 }
 
@@ -72,7 +77,7 @@ pub(super) fn concurrent(
     warm: bool,
     budget: usize,
     dice: &mut Rng,
-) -> Result<Outcome, String> {
+) -> Result<Outcome, SetupError> {
     timed::prepare(&mut worlds.derived, clients, 0, false)?;
     let (longest, start) =
         (timed::prepare(&mut worlds.base, clients, 0, false)?, usize::from(warm) * 2 * timed::span(1000));
@@ -124,7 +129,7 @@ struct Sample<'a> {
 }
 
 impl Sample<'_> {
-    fn compare(mut self, worlds: &mut Worlds, budget: usize, dice: &mut Rng) -> Result<Outcome, String> {
+    fn compare(mut self, worlds: &mut Worlds, budget: usize, dice: &mut Rng) -> Result<Outcome, SetupError> {
         let (mut outcome, mut seen) = (Outcome::default(), Vec::<Run>::new());
         while seen.is_empty() || seen.len() < RACES && outcome.looked < budget {
             let mut same_delays = dice.clone();
@@ -230,7 +235,7 @@ impl Sample<'_> {
         aspect: Aspect,
         dice: &mut Rng,
         looked: &mut usize,
-    ) -> Result<Finding, String> {
+    ) -> Result<Finding, SetupError> {
         // A client's timeout has too many valid outcomes, and refusals during a pause depend on which node times out
         // first.
         let is_refused = ours.history.0.iter().any(|operation| matches!(operation.told, Some((true, _))));

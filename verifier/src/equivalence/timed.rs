@@ -11,8 +11,9 @@ use super::walk::{End, Run, Scheduler, walk};
 use crate::draw::hash;
 use crate::durations::first_ms;
 use crate::random::Rng;
+use crate::workload::Call;
 use crate::world::state::Flight;
-use crate::world::{Call, Message, Move, Moved, Operation, Scope, State, World};
+use crate::world::{Message, Move, Moved, Operation, Scope, SetupError, State, World};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{self, RelId, RelationKind, RoleId};
 use rustc_hash::FxHashMap;
@@ -80,7 +81,7 @@ pub(super) struct Profile<'a> {
 
 impl Profile<'_> {
     /// Prepares a world for a client that waits for all messages before each request.
-    pub fn quiescent(world: &mut World, calls: &[Call], pause: u64) -> Result<Profile<'static>, String> {
+    pub fn quiescent(world: &mut World, calls: &[Call], pause: u64) -> Result<Profile<'static>, SetupError> {
         let longest = prepare(world, &[calls.to_vec()], pause, false)?;
         world.scope.settled = true;
         Ok(Profile { longest, ..Profile::default() })
@@ -116,7 +117,7 @@ pub(super) fn prepare(
     clients: &[Vec<Call>],
     pause: u64,
     may_crash: bool,
-) -> Result<usize, String> {
+) -> Result<usize, SetupError> {
     let (clients, crashes, [timers, repeats, hasty]) =
         (clients.to_vec(), u32::from(may_crash), [UNLIMITED; 3]);
     world.again(Scope {
@@ -145,7 +146,7 @@ pub(super) fn redundant_roles(
     base: &mut World,
     calls: Vec<Call>,
     dice: &mut Rng,
-) -> Result<Vec<u64>, String> {
+) -> Result<Vec<u64>, SetupError> {
     let longest = prepare(base, &[calls], 0, false)?;
     let replicas = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
     let roles = BTreeSet::from_iter(replicas.map(|node| role(base, node)));

@@ -15,7 +15,6 @@ use anabranch_lang::ir::*;
 use anabranch_lang::resolve::typed::{Known, typed};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::{Arc, Mutex};
 
 /// The parsed expressions and patterns of a protocol.
@@ -61,7 +60,8 @@ enum Engine {
 }
 
 /// An expression or pattern outside the closed subset.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{place:?}: the closed evaluator does not know {what}")]
 pub struct Unsupported {
     /// A description of the unsupported construct.
     pub what: String,
@@ -69,12 +69,16 @@ pub struct Unsupported {
     pub place: Place,
 }
 
-impl fmt::Display for Unsupported {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: the closed evaluator does not know {}", self.place, self.what)
-    }
+/// A protocol uses Rust code that the evaluator cannot run exactly.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "this cannot be run from the source:\n    {}\n  help: in a crate made by `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol",
+    .obstacles.join("\n    ")
+)]
+pub struct NotInterpretable {
+    /// Each item that cannot be run, with the reason.
+    pub obstacles: Vec<String>,
 }
-impl std::error::Error for Unsupported {}
 
 impl Closed {
     /// Parses a protocol whose expressions are all in the closed subset. Otherwise returns the unsupported ones.
@@ -111,7 +115,7 @@ impl Closed {
     ///
     /// # Errors
     /// A list of the items that cannot be run, with the reasons.
-    pub fn require_exact(protocol: &Protocol, items: &Items) -> Result<(), String> {
+    pub fn require_exact(protocol: &Protocol, items: &Items) -> Result<(), NotInterpretable> {
         Closed::learn(protocol, items);
         let (closed, p) = (Closed::with_symbols(protocol, items, 0), protocol);
         let doubts = items.doubts(p);
@@ -171,21 +175,13 @@ impl Closed {
 }
 
 /// Fails if `guessed` names any function or expression. These are the ones whose results had to be invented in a run.
-pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result<(), String> {
+pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result<(), NotInterpretable> {
     let why = "for some arguments it panics or overflows, or its values have types that are not expected";
     can_run(guessed.into_iter().map(|name| format!("`{name}`: {why}")).collect())
 }
 
-fn can_run(obstacles: Vec<String>) -> Result<(), String> {
-    let help =
-        "in a crate made by `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
-    match obstacles.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
-            "this cannot be run from the source:\n    {}\n  help: {help}",
-            obstacles.join("\n    ")
-        )),
-    }
+fn can_run(obstacles: Vec<String>) -> Result<(), NotInterpretable> {
+    if obstacles.is_empty() { Ok(()) } else { Err(NotInterpretable { obstacles }) }
 }
 
 /// Parses all leaves of a protocol.
@@ -474,7 +470,9 @@ impl Walk<'_> {
                     nested.tokens.0.clone(),
                 )
                 .map_err(|e| e.to_string())
-                .and_then(|p| Pat::parse(&p, ty, Some(&known), &mut names, self.about));
+                .and_then(|p| {
+                    Pat::parse(&p, ty, Some(&known), &mut names, self.about).map_err(|error| error.0)
+                });
                 match parsed {
                     Err(what) => {
                         self.out.unsupported = Some(what.clone());
@@ -521,7 +519,7 @@ impl Walk<'_> {
     fn parse(&mut self, tokens: &Tokens, want: &Ty, frame: &Frame, place: Place) -> Option<(Tree, Ty)> {
         let parsed = syn::parse2::<syn::Expr>(tokens.0.clone())
             .map_err(|e| e.to_string())
-            .and_then(|e| parse(&e, want, frame, self.about));
+            .and_then(|e| parse(&e, want, frame, self.about).map_err(|error| error.0));
         match parsed {
             Ok(parsed) => Some(parsed),
             Err(what) => {

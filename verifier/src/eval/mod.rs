@@ -29,5 +29,5 @@ pub mod ty;
 #[cfg(test)]
 mod tests;
 
-pub use closed::{Closed, Unsupported};
+pub use closed::{Closed, NotInterpretable, Unsupported};
 pub use items::Items;

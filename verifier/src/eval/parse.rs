@@ -18,7 +18,12 @@ use syn::parse::Parser as _;
 #[derive(Clone, Debug, Default)]
 pub struct Frame(pub Vec<(String, Ty)>, pub Option<u16>);
 
-type Parsed = Result<(Tree, Ty), String>;
+/// Rust syntax outside the closed subset. The text is a noun phrase, such as "an open range".
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownSyntax(pub String);
+
+type Parsed = Result<(Tree, Ty), UnknownSyntax>;
 
 /// The context in which expressions are parsed.
 pub struct ParseContext<'a> {
@@ -143,7 +148,7 @@ impl<'a> ParseContext<'a> {
         function
     }
 
-    fn understood(&self, name: &str, written: &FunctionSyntax) -> Result<Function, String> {
+    fn understood(&self, name: &str, written: &FunctionSyntax) -> Result<Function, UnknownSyntax> {
         let mut names = Vec::new();
         let mut params = Vec::new();
         for (pat, ty) in &written.params {
@@ -169,7 +174,7 @@ pub fn parse(e: &syn::Expr, want: &Ty, frame: &Frame, about: &ParseContext<'_>) 
 }
 
 /// A literal's value and type.
-pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
+pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), UnknownSyntax> {
     match lit {
         syn::Lit::Bool(b) => Ok((Value::Bool(b.value), Ty::Bool)),
         syn::Lit::Str(s) => Ok((Value::str(&s.value()), Ty::Str)),
@@ -185,9 +190,9 @@ pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
                 .base10_parse::<i128>()
                 .map(Value::Int)
                 .or_else(|_| n.base10_parse::<u128>().map(|n| n.to_value()));
-            Ok((value.map_err(|_| format!("the number {n}"))?, ty))
+            Ok((value.map_err(|_| UnknownSyntax(format!("the number {n}")))?, ty))
         }
-        _ => Err(format!("the literal `{}`", text(lit))),
+        _ => Err(UnknownSyntax(format!("the literal `{}`", text(lit)))),
     }
 }
 
@@ -289,13 +294,14 @@ impl Parser<'_> {
                     (member, Ty::Named(name)) => match self.about.shapes.get(&name) {
                         Some(Fields::Struct(fields)) => {
                             let found = fields.iter().position(|(field, _)| *field == text(member));
-                            let index = found.ok_or_else(|| format!("the field in `{}`", text(e)))?;
+                            let index =
+                                found.ok_or_else(|| UnknownSyntax(format!("the field in `{}`", text(e))))?;
                             (index, fields[index].1.clone())
                         }
-                        _ => return Err(format!("the field in `{}`", text(e))),
+                        _ => return Err(UnknownSyntax(format!("the field in `{}`", text(e)))),
                     },
                     (syn::Member::Unnamed(index), _) => (index.index as usize, Ty::Unknown),
-                    _ => return Err(format!("the field in `{}`", text(e))),
+                    _ => return Err(UnknownSyntax(format!("the field in `{}`", text(e)))),
                 };
                 Ok((Tree::Field(Box::new(tree), index), ty))
             }
@@ -311,7 +317,7 @@ impl Parser<'_> {
                     syn::UnOp::Deref(_) => Ok((tree, ty)),
                     syn::UnOp::Not(_) => Ok((Tree::Not(Box::new(tree), width), ty)),
                     syn::UnOp::Neg(_) => Ok((Tree::Neg(Box::new(tree), width), ty)),
-                    _ => Err(format!("the operator in `{}`", text(e))),
+                    _ => Err(UnknownSyntax(format!("the operator in `{}`", text(e)))),
                 }
             }
             Binary(e) => self.binary(e, want, frame),
@@ -333,7 +339,9 @@ impl Parser<'_> {
                 Ok((Tree::Match(Box::new(value), frame.0.len(), arms), result))
             }
             Range(e) => {
-                let (Some(from), Some(to)) = (&e.start, &e.end) else { return Err("an open range".into()) };
+                let (Some(from), Some(to)) = (&e.start, &e.end) else {
+                    return Err(UnknownSyntax("an open range".into()));
+                };
                 let (mut low, ty) = self.expr(from, &want.item(), frame)?;
                 let (high, other) = self.expr(to, &ty, frame)?;
                 let ty = ty.or(other);
@@ -346,11 +354,11 @@ impl Parser<'_> {
             Cast(e) => {
                 let (tree, ty) = self.expr(&e.expr, &Ty::Unknown, frame)?;
                 if ty == Ty::Unknown && self.about.items.is_some() && text(&e.expr).contains("<<") {
-                    return Err(format!("a shift of unknown width in `{}`", text(e)));
+                    return Err(UnknownSyntax(format!("a shift of unknown width in `{}`", text(e))));
                 }
                 match Ty::of(&e.ty, self.about.protocol) {
                     Ty::Int(width) => Ok((Tree::Cast(Box::new(tree), width), Ty::Int(width))),
-                    _ => Err(format!("the cast `{}`", text(e))),
+                    _ => Err(UnknownSyntax(format!("the cast `{}`", text(e)))),
                 }
             }
             Call(e) => self.call(e, want, frame),
@@ -381,12 +389,12 @@ impl Parser<'_> {
                 let (value, _) = self.expr(&e.right, &ty, frame)?;
                 Ok((Tree::Set(target, Box::new(value)), Ty::Unit))
             }
-            _ => Err(format!("`{}`", text(e))),
+            _ => Err(UnknownSyntax(format!("`{}`", text(e)))),
         }
     }
 
     /// Parses the target of an assignment: a variable, or a field of one.
-    fn target(&self, e: &syn::Expr, frame: &Frame) -> Result<(Target, Ty), String> {
+    fn target(&self, e: &syn::Expr, frame: &Frame) -> Result<(Target, Ty), UnknownSyntax> {
         let (tree, ty) = self.expr(e, &Ty::Unknown, frame)?;
         match (e, tree) {
             (syn::Expr::Path(_), Tree::Slot(slot)) if slot >= self.outer => Ok(((slot, Vec::new()), ty)),
@@ -395,7 +403,7 @@ impl Parser<'_> {
                 target.1.push(field);
                 Ok((target, ty))
             }
-            _ => Err(format!("a change of `{}`", text(e))),
+            _ => Err(UnknownSyntax(format!("a change of `{}`", text(e)))),
         }
     }
 
@@ -438,7 +446,7 @@ impl Parser<'_> {
             {
                 self.block(rest, want, frame)
             }
-            other => Err(format!("the statement `{}`", text(other))),
+            other => Err(UnknownSyntax(format!("the statement `{}`", text(other)))),
         }
     }
 
@@ -450,7 +458,7 @@ impl Parser<'_> {
         guard: Option<&syn::Expr>,
         frame: &Frame,
         body: &dyn Fn(&Self, &Frame) -> Parsed,
-    ) -> Result<(Arm, Ty), String> {
+    ) -> Result<(Arm, Ty), UnknownSyntax> {
         let mut names = Vec::new();
         let pattern = Pat::parse(pat, ty, None, &mut names, self.about)?;
         let mut inner = frame.clone();
@@ -492,14 +500,21 @@ impl Parser<'_> {
                 (None, Some(rest)) => {
                     Tree::Field(Box::new(self.expr(rest, &Ty::Named(found.ty.clone()), frame)?.0), place)
                 }
-                (None, None) => return Err(format!("`{}`", text(e))),
+                (None, None) => return Err(UnknownSyntax(format!("`{}`", text(e)))),
             });
         }
         Ok(build(found, parts))
     }
 
-    fn constructor(&self, path: &syn::Path, fields: &[String], want: &Ty) -> Result<Constructor, String> {
-        self.about.constructor(path, fields, want).ok_or_else(|| format!("the name `{}`", text(path)))
+    fn constructor(
+        &self,
+        path: &syn::Path,
+        fields: &[String],
+        want: &Ty,
+    ) -> Result<Constructor, UnknownSyntax> {
+        self.about
+            .constructor(path, fields, want)
+            .ok_or_else(|| UnknownSyntax(format!("the name `{}`", text(path))))
     }
 
     fn path(&self, path: &syn::Path, want: &Ty, frame: &Frame) -> Parsed {
@@ -579,7 +594,7 @@ impl Parser<'_> {
             BitXorAssign(_) => (Op::BitXor, true),
             ShlAssign(_) => (Op::Shl, true),
             ShrAssign(_) => (Op::Shr, true),
-            _ => return Err(format!("the operator in `{}`", text(e))),
+            _ => return Err(UnknownSyntax(format!("the operator in `{}`", text(e)))),
         };
         let boolean = matches!(op, Op::And | Op::Or | Op::Eq | Op::Ne | Op::Lt | Op::Le | Op::Gt | Op::Ge);
         let condition = matches!(op, Op::And | Op::Or);
@@ -611,7 +626,9 @@ impl Parser<'_> {
     }
 
     fn call(&self, e: &syn::ExprCall, want: &Ty, frame: &Frame) -> Parsed {
-        let syn::Expr::Path(function) = &*e.func else { return Err(format!("the call `{}`", text(e))) };
+        let syn::Expr::Path(function) = &*e.func else {
+            return Err(UnknownSyntax(format!("the call `{}`", text(e))));
+        };
         let segments: Vec<String> = function.path.segments.iter().map(|s| s.ident.to_string()).collect();
         let about = self.about;
         match (segments.iter().map(String::as_str).collect::<Vec<_>>().as_slice(), e.args.len()) {
@@ -671,17 +688,24 @@ impl Parser<'_> {
             let found = self.constructor(&function.path, &names, want)?;
             let mut parts = Vec::new();
             for (i, (_, ty)) in found.fields.iter().enumerate() {
-                parts.push(self.expr(e.args.get(i).ok_or_else(|| format!("`{}`", text(e)))?, ty, frame)?.0);
+                parts.push(
+                    self.expr(
+                        e.args.get(i).ok_or_else(|| UnknownSyntax(format!("`{}`", text(e))))?,
+                        ty,
+                        frame,
+                    )?
+                    .0,
+                );
             }
             return Ok(build(found, parts));
         }
         let arguments: Vec<&syn::Expr> = e.args.iter().collect();
         self.run_path(&segments, &arguments, frame)
-            .unwrap_or_else(|| Err(format!("a call that cannot be run, `{}`", text(e))))
+            .unwrap_or_else(|| Err(UnknownSyntax(format!("a call that cannot be run, `{}`", text(e)))))
     }
 
     /// `Default::default()`.
-    fn default(&self, ty: &Ty) -> Result<Tree, String> {
+    fn default(&self, ty: &Ty) -> Result<Tree, UnknownSyntax> {
         let made = match ty {
             Ty::Tuple(items) => {
                 Some(Tree::Tuple(items.iter().map(|ty| self.default(ty)).collect::<Result<_, _>>()?))
@@ -691,7 +715,7 @@ impl Parser<'_> {
             }
             _ => ty.default().map(Tree::Const),
         };
-        made.ok_or_else(|| "a default of unknown type".into())
+        made.ok_or_else(|| UnknownSyntax("a default of unknown type".into()))
     }
 
     /// Parses a use of the function or constant at `path`, if it can be interpreted.
@@ -715,7 +739,7 @@ impl Parser<'_> {
         let arguments = arguments.iter().zip(&written.params);
         let trees =
             arguments.map(|(e, (_, ty))| Ok(self.expr(e, &Ty::of(ty, self.about.protocol), frame)?.0));
-        Some(trees.collect::<Result<Vec<_>, String>>().map(|trees| {
+        Some(trees.collect::<Result<Vec<_>, UnknownSyntax>>().map(|trees| {
             let output = function.output.clone();
             (Tree::Call(function, trees), output)
         }))
@@ -723,7 +747,7 @@ impl Parser<'_> {
 
     /// Parses the supported macros, which behave like functions.
     fn expand(&self, mac: &syn::Macro, want: &Ty, frame: &Frame) -> Parsed {
-        let unknown = |_| format!("the macro `{}`", text(mac));
+        let unknown = |_| UnknownSyntax(format!("the macro `{}`", text(mac)));
         let list = syn::punctuated::Punctuated::<syn::Expr, syn::Token![,]>::parse_terminated;
         match mac.path.segments.last().map(|s| s.ident.to_string()).as_deref() {
             Some("vec") => {
@@ -765,23 +789,24 @@ impl Parser<'_> {
                 let mut items = items.iter();
                 let Some(syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(pattern), .. })) = items.next()
                 else {
-                    return Err(format!("the macro `{}`", text(mac)));
+                    return Err(UnknownSyntax(format!("the macro `{}`", text(mac))));
                 };
                 let mut parts = Vec::new();
                 let pattern = pattern.value();
                 let mut rest = pattern.as_str();
                 while let Some((before, after)) = rest.split_once('{') {
-                    let (name, after) = after.split_once('}').ok_or_else(|| format!("`{pattern}`"))?;
+                    let (name, after) =
+                        after.split_once('}').ok_or_else(|| UnknownSyntax(format!("`{pattern}`")))?;
                     if name.contains([':', '{']) || name.parse::<u32>().is_ok() || before.contains('}') {
-                        return Err(format!("the format `{pattern}`"));
+                        return Err(UnknownSyntax(format!("the format `{pattern}`")));
                     }
                     let value = match name {
-                        "" => items.next().cloned().ok_or_else(|| format!("`{pattern}`"))?,
+                        "" => items.next().cloned().ok_or_else(|| UnknownSyntax(format!("`{pattern}`")))?,
                         name => syn::parse_str(name).map_err(unknown)?,
                     };
                     let (value, ty) = self.expr(&value, &Ty::Unknown, frame)?;
                     let value = match ty {
-                        Ty::Named(name) => return Err(format!("the text of a `{name}`")),
+                        Ty::Named(name) => return Err(UnknownSyntax(format!("the text of a `{name}`"))),
                         Ty::Int(U128) => Tree::Method(Method::ToString, Box::new(value), vec![], None),
                         _ => value,
                     };
@@ -791,7 +816,7 @@ impl Parser<'_> {
                 parts.push((rest.to_string(), None));
                 Ok((Tree::Format(parts), Ty::Str))
             }
-            _ => Err(format!("the macro `{}`", text(mac))),
+            _ => Err(UnknownSyntax(format!("the macro `{}`", text(mac)))),
         }
     }
 
@@ -805,7 +830,7 @@ impl Parser<'_> {
         {
             return self.role_method(role as u16, &name, e, frame);
         }
-        let unknown = || format!("the method `{name}`, which is not built in for such values");
+        let unknown = || UnknownSyntax(format!("the method `{name}`, which is not built in for such values"));
         // Handle methods that mutate a variable or take an open range first, since neither is a value.
         match (name.as_str(), e.args.first()) {
             ("push" | "extend", Some(item)) => {
@@ -881,11 +906,11 @@ impl Parser<'_> {
         let width = ty.width().or(want.width());
         let own = if ty == Ty::Unknown { want.clone() } else { ty.clone() };
         let argument = |i: usize, want: &Ty| {
-            let e = e.args.get(i).ok_or_else(|| format!("the arguments of `{}`", text(e)))?;
+            let e = e.args.get(i).ok_or_else(|| UnknownSyntax(format!("the arguments of `{}`", text(e))))?;
             self.expr(e, want, frame)
         };
         let closure = |i: usize, want: &Ty| {
-            let e = e.args.get(i).ok_or_else(|| format!("the arguments of `{}`", text(e)))?;
+            let e = e.args.get(i).ok_or_else(|| UnknownSyntax(format!("the arguments of `{}`", text(e))))?;
             self.closure(e, &ty.item(), want, frame)
         };
         let texts = || Ty::List(Box::new(Ty::Str));
@@ -1081,7 +1106,7 @@ impl Parser<'_> {
         let closure = match e {
             syn::Expr::Closure(closure) => closure,
             syn::Expr::Path(function) => &syn::parse_quote!(|__item| #function(__item)),
-            _ => return Err(format!("`{}` in place of a closure", text(e))),
+            _ => return Err(UnknownSyntax(format!("`{}` in place of a closure", text(e)))),
         };
         let first = frame.0.len();
         let mut names = Vec::new();
@@ -1112,14 +1137,14 @@ impl Parser<'_> {
             "at" => (RoleMethod::At, Ty::Addr(whole), Ty::Int(Width::U64)),
             "of" => (RoleMethod::Of, Ty::Addr(whole), Ty::Unknown),
             "after" => (RoleMethod::After, Ty::Addr(whole), Ty::Addr(whole)),
-            _ => return Err(format!("the method in `{}`", text(e))),
+            _ => return Err(UnknownSyntax(format!("the method in `{}`", text(e)))),
         };
         let arguments = e.args.iter().map(|e| {
             let (tree, ty) = self.expr(e, &takes, frame)?;
             let settle = takes != Ty::Unknown && ty.vague() && self.about.items.is_some();
             Ok(if settle { Tree::Settle(takes.clone(), Box::new(tree)) } else { tree })
         });
-        Ok((Tree::Role(role, whole, method, arguments.collect::<Result<_, String>>()?), ty))
+        Ok((Tree::Role(role, whole, method, arguments.collect::<Result<_, UnknownSyntax>>()?), ty))
     }
 }
 

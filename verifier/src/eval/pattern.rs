@@ -1,7 +1,7 @@
 //! Patterns of the closed subset.
 
 use super::items::{Fields, Shape};
-use super::parse::ParseContext;
+use super::parse::{ParseContext, UnknownSyntax};
 use super::run::EvalContext;
 use super::symbol::is_symbol;
 use super::ty::{Ty, Width};
@@ -45,8 +45,8 @@ impl Pat {
         known: Option<&[String]>,
         names: &mut Vec<(String, Ty)>,
         about: &ParseContext<'_>,
-    ) -> Result<Pat, String> {
-        let unknown = || Err(format!("the pattern `{}`", quote::quote!(#pat)));
+    ) -> Result<Pat, UnknownSyntax> {
+        let unknown = || Err(UnknownSyntax(format!("the pattern `{}`", quote::quote!(#pat))));
         match pat {
             syn::Pat::Wild(_) => Ok(Pat::Wild),
             syn::Pat::Paren(p) => Pat::parse(&p.pat, ty, known, names, about),
@@ -94,10 +94,11 @@ impl Pat {
             syn::Pat::Range(p) => {
                 let end = |e: &Option<Box<syn::Expr>>| match e.as_deref() {
                     None => Ok(None),
-                    Some(syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. })) => {
-                        n.base10_parse::<i128>().map(Some).map_err(|_| format!("the number {n}"))
-                    }
-                    Some(_) => Err(format!("the pattern `{}`", quote::quote!(#pat))),
+                    Some(syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. })) => n
+                        .base10_parse::<i128>()
+                        .map(Some)
+                        .map_err(|_| UnknownSyntax(format!("the number {n}"))),
+                    Some(_) => Err(UnknownSyntax(format!("the pattern `{}`", quote::quote!(#pat)))),
                 };
                 let width = ty.width().unwrap_or(Width { signed: true, bits: 128 });
                 let closed = matches!(p.limits, syn::RangeLimits::Closed(_));
@@ -261,15 +262,15 @@ fn parts(
     known: Option<&[String]>,
     names: &mut Vec<(String, Ty)>,
     about: &ParseContext<'_>,
-) -> Result<Pat, String> {
+) -> Result<Pat, UnknownSyntax> {
     let given: Vec<String> = fields.iter().map(|(name, _)| name.clone()).collect();
     let found = about
         .constructor(path, &given, ty)
-        .ok_or_else(|| format!("the pattern `{}`", quote::quote!(#path)))?;
+        .ok_or_else(|| UnknownSyntax(format!("the pattern `{}`", quote::quote!(#path))))?;
     let mut out = Vec::new();
     for (name, pat) in fields {
         let place = found.fields.iter().position(|(field, _)| *field == name);
-        let Some(place) = place else { return Err(format!("the field `{name}`")) };
+        let Some(place) = place else { return Err(UnknownSyntax(format!("the field `{name}`"))) };
         out.push((place, Pat::parse(pat, &found.fields[place].1, known, names, about)?));
     }
     Ok(match found.variant {

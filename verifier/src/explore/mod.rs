@@ -16,12 +16,17 @@
 //! further faults must contain a state that satisfies it.
 
 pub mod canon;
-pub mod command;
 mod ends;
 pub mod keys;
+mod outcome;
 pub mod search;
+mod session;
+mod settings;
 mod sleep;
 mod subject;
+
+pub use outcome::{Exploration, Outcome, Searched, Searches, WiderScope};
+pub use settings::Settings;
 
 use crate::world::{History, Move};
 use anabranch_core::count;
@@ -130,6 +135,19 @@ pub struct Found {
     pub moves: Vec<Move>,
 }
 
+/// What follows from a [`Report`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// The whole scope was explored, and all properties were tested and hold.
+    Passed,
+    /// A property is violated, or a rule failed.
+    Violation,
+    /// Something that had to be tested never happened, as when a `sometimes` never held.
+    Vacuous,
+    /// A bound stopped the search, or the scope is too small for an `eventually`.
+    Incomplete,
+}
+
 /// The result of a search.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -181,6 +199,19 @@ pub struct Report {
 }
 
 impl Report {
+    /// The verdict of the search.
+    pub fn verdict(&self) -> Verdict {
+        if !self.violations.is_empty() || !self.not_reached.is_empty() {
+            Verdict::Violation
+        } else if self.stopped.is_some() || !self.cut_short.is_empty() {
+            Verdict::Incomplete
+        } else if !self.never_held.is_empty() || !self.untested.is_empty() || self.is_vacuous() {
+            Verdict::Vacuous
+        } else {
+            Verdict::Passed
+        }
+    }
+
     /// Whether the search is vacuous: it finished, but no tick ran, or no request got a response other than a refusal.
     pub fn is_vacuous(&self) -> bool {
         self.stopped.is_none() && (self.kinds[0] == 0 || self.asked && self.answered.is_empty())

@@ -1,21 +1,21 @@
 //! The entry points for model checking a compiled protocol, or a protocol from source.
 
-use super::command::{Outcome, Settings};
+use super::{Outcome, Settings};
 use crate::eval::closed::none_guessed;
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use crate::eval::{Closed, Items};
 use crate::workload::Request;
-use crate::world::System;
 use crate::world::sizes::layout;
 use crate::world::system::{plain, rules_of};
+use crate::world::{SetupError, System};
 use anabranch_core::node::{self, Layout};
 use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use std::sync::Arc;
 
 impl Settings {
-    /// Model-checks a compiled protocol, and reports the result.
-    pub fn explore(&self, descriptor: &'static dyn node::Protocol) -> Result<Outcome, String> {
+    /// Model-checks a compiled protocol.
+    pub fn explore(&self, descriptor: &'static dyn node::Protocol) -> Result<Outcome, SetupError> {
         let layout = self.layout(&rules_of(descriptor, &self.params)?)?;
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         let mut system = System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout);
@@ -30,12 +30,17 @@ impl Settings {
             Arc::make_mut(&mut system.schemas)
                 .extend(written.zip(columns).map(|(c, (_, schema))| (c.ty.0.to_string(), schema)));
         }
-        self.search_all(&system, &Request::all(descriptor), &[])
+        self.search_all(system, &Request::all(descriptor))
     }
 
     /// Model-checks a protocol from source. `items` is the Rust code around it, and `file` names its source file in
     /// reports.
-    pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Outcome, String> {
+    pub fn explore_source(
+        &self,
+        written: &Protocol,
+        items: &Items,
+        file: &str,
+    ) -> Result<Outcome, SetupError> {
         let p = plain(Arc::new(written.clone()))?;
         Closed::require_exact(&p, items)?;
         let mut system =
@@ -49,21 +54,18 @@ impl Settings {
             system.places =
                 p.rules.iter().map(|rule| format!("{file}:{}", rule.place.0.start().line)).collect();
         }
-        let left = [
-            "whether it compiles, and arithmetic errors in views and sums (model-check the compiled protocol for those)",
-        ];
-        let told = self.search_all(&system, &items.requests(&p), &left)?;
+        let outcome = self.search_all(system, &items.requests(&p))?;
         let [guessed, panics] = [&items.guessed, &items.panics]
             .map(|seen| seen.lock().expect("the lock is not poisoned").clone());
         none_guessed(&guessed)?;
         // A run in which an expression panicked continued with an invented value, so report the panic instead.
-        Ok(panics.first().map_or(told, |expression| Outcome::panic(&format!("in `{expression}`"))))
+        Ok(panics.first().map_or(outcome, |expression| Outcome::Panic(format!("in `{expression}`"))))
     }
 
-    fn layout(&self, p: &Protocol) -> Result<Layout, String> {
+    fn layout(&self, p: &Protocol) -> Result<Layout, SetupError> {
         let mut named = self.instances.keys().chain(self.partitions.keys());
         if let Some(name) = named.find(|name| p.roles.iter().all(|role| role.name != **name)) {
-            return Err(format!("there is no role `{name}`"));
+            return Err(SetupError::UnknownRole(name.clone()));
         }
         let usual =
             |role| if p.has_unrelated_instances(role) { 1 } else { p.several_instances(&p.role(role).name) };

@@ -10,7 +10,6 @@
 //! `[[:append 1 2] [:r 1 nil]]`. As in Jepsen, an `ok` whose response is `()` repeats the arguments (`:write 3`
 //! completes as `:write 3`). Bytes are hexadecimal strings. Addresses, ids and request ids are strings.
 
-use super::value::hex;
 use super::{History, Kind, Process};
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
@@ -98,7 +97,7 @@ pub fn value(v: &Value, out: &mut String) {
             let _ = write!(out, "{n}{}", if i64::try_from(*n).is_ok() { "" } else { "N" });
         }
         Value::Str(s) => string(s, out),
-        Value::Bytes(bytes) => string(&hex(bytes), out),
+        Value::Bytes(bytes) => string(&hex::encode(bytes), out),
         Value::Addr(..) | Value::Id(_) | Value::Req(_) | Value::Duration(_) => string(&format!("{v:?}"), out),
         Value::Tuple(items) | Value::List(items) => vector(items, out),
         Value::Option(Some(item)) => value(item, out),

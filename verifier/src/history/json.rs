@@ -11,23 +11,16 @@
 use super::value::{from_json, to_json};
 use super::{Event, History, Kind, Process};
 use serde_json::{Value as Json, json};
-use std::fmt;
 
 /// A line that is not a valid event.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {problem}")]
 pub struct LineError {
     /// The line number, from 1.
     pub line: usize,
     /// A description of the error.
     pub problem: String,
 }
-
-impl fmt::Display for LineError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.line, self.problem)
-    }
-}
-impl std::error::Error for LineError {}
 
 /// Writes a history.
 pub fn write(history: &History) -> String {

@@ -17,23 +17,16 @@
 
 use super::{History, Recorder};
 use anabranch_core::value::Value;
-use std::fmt;
 
 /// A syntax error in the lane notation.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("lane {lane}: {problem}")]
 pub struct LaneError {
     /// The lane, from 0.
     pub lane: usize,
     /// A description of the error.
     pub problem: String,
 }
-
-impl fmt::Display for LaneError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "lane {}: {}", self.lane, self.problem)
-    }
-}
-impl std::error::Error for LaneError {}
 
 enum What {
     Begin(String, Value),

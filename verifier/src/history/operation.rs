@@ -72,9 +72,10 @@ impl fmt::Display for Operation {
 }
 
 /// The reason that a list of events is not a valid history.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HistoryError {
     /// A process invoked an operation although its previous one is open, or ended in `info`.
+    #[error("event {index}: process {} invokes while its last operation is open or unknown", .process.0)]
     Busy {
         /// The event.
         index: usize,
@@ -82,6 +83,7 @@ pub enum HistoryError {
         process: Process,
     },
     /// A completion without an open operation of that name.
+    #[error("event {index}: process {} completes what it has not invoked", .process.0)]
     Unopened {
         /// The event.
         index: usize,
@@ -89,30 +91,12 @@ pub enum HistoryError {
         process: Process,
     },
     /// An event whose index is not its position.
+    #[error("event {index}: the index is not the position in the history")]
     Misnumbered {
         /// The position.
         index: usize,
     },
 }
-
-impl fmt::Display for HistoryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            HistoryError::Busy { index, process } => write!(
-                f,
-                "event {index}: process {} invokes while its last operation is open or unknown",
-                process.0
-            ),
-            HistoryError::Unopened { index, process } => {
-                write!(f, "event {index}: process {} completes what it has not invoked", process.0)
-            }
-            HistoryError::Misnumbered { index } => {
-                write!(f, "event {index}: the index is not the position in the history")
-            }
-        }
-    }
-}
-impl std::error::Error for HistoryError {}
 
 pub(super) fn pair(history: &History) -> Result<Vec<Operation>, HistoryError> {
     enum Last {

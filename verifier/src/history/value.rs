@@ -19,7 +19,6 @@ use anabranch_core::data::Bytes;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::value::Value;
 use serde_json::{Value as Json, json};
-use std::fmt::Write;
 use std::time::Duration;
 
 /// A value as JSON.
@@ -35,7 +34,7 @@ pub fn to_json(value: &Value) -> Json {
         },
         Value::Duration(d) => json!({ "duration": [d.as_secs(), d.subsec_nanos()] }),
         Value::Str(s) => json!(&**s),
-        Value::Bytes(bytes) => json!({ "bytes": hex(bytes) }),
+        Value::Bytes(bytes) => json!({ "bytes": hex::encode(bytes) }),
         Value::Addr(role, instance) => json!({ "addr": [role, instance] }),
         Value::Id(id) => json!({ "id": [id.route, id.node, id.serial] }),
         Value::Req(req) => json!({ "req": [req.session, req.number] }),
@@ -71,7 +70,7 @@ pub fn from_json(json: &Json) -> Option<Value> {
             match (tag.as_str(), items) {
                 ("int", _) => Value::Int(inner.as_str()?.parse().ok()?),
                 ("some", _) => Value::Option(Some(Box::new(from_json(inner)?))),
-                ("bytes", _) => Value::Bytes(unhex(inner.as_str()?)?),
+                ("bytes", _) => Value::Bytes(Bytes::from(hex::decode(inner.as_str()?).ok()?)),
                 ("list", Some(items)) => Value::List(all(items)?.into()),
                 ("addr", Some([role, instance])) => Value::Addr(small(role)?, small(instance)?),
                 ("duration", Some([seconds, nanos])) => {
@@ -95,21 +94,6 @@ pub fn from_json(json: &Json) -> Option<Value> {
 
 fn small<T: TryFrom<u64>>(json: &Json) -> Option<T> {
     T::try_from(json.as_u64()?).ok()
-}
-
-/// Bytes in hexadecimal.
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut out, b| {
-        let _ = write!(out, "{b:02x}");
-        out
-    })
-}
-
-fn unhex(text: &str) -> Option<Bytes> {
-    if !text.is_ascii() || !text.len().is_multiple_of(2) {
-        return None;
-    }
-    (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).ok()).collect()
 }
 
 /// For `#[serde(with = "…")]` on fields that hold a value.

@@ -21,8 +21,13 @@ pub struct Stratum {
     pub outputs: Vec<RelId>,
 }
 
+/// The relation of this name depends on itself through a strict read.
+#[derive(Debug, thiserror::Error)]
+#[error("`{0}` reads itself strictly")]
+pub struct NotStratified(String);
+
 /// Groups the `<=` rules of a role by the stratum of their heads. An error names a relation that reads itself strictly.
-pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, String> {
+pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, NotStratified> {
     let mut edges = Vec::new();
     for (_, rule) in protocol.rules_of(role) {
         if let Head::Now { rel, args } = &rule.head {
@@ -52,7 +57,7 @@ pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, String>
                 changed = true;
             }
             if least > protocol.relations.len() {
-                return Err(format!("`{}` reads itself strictly", protocol.relation(*head).name));
+                return Err(NotStratified(protocol.relation(*head).name.clone()));
             }
         }
         if !changed {

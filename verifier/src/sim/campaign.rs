@@ -10,7 +10,7 @@ use super::plan::{Plan, Shape};
 use super::shrink::{Shrunk, shrink};
 use super::tester::Tester;
 use super::workload::Workload;
-use super::{Coverage, End, Outcome, Violation};
+use super::{Coverage, End, Outcome, Untried, UntriedKind, Violation};
 use crate::routing::place_name;
 use anabranch_lang::ir::PropertyKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -216,7 +216,7 @@ pub struct Report {
     /// The campaign's coverage of the protocol.
     pub reach: Coverage,
     /// Requests, nodes and rules that were never exercised. These do not fail the campaign.
-    pub untried: Vec<String>,
+    pub untried: Vec<Untried>,
     /// Requested faults that cannot happen in this deployment.
     pub left_out: Vec<String>,
     /// Reasons that the campaign is vacuous: something that it should have exercised never happened.
@@ -478,8 +478,10 @@ pub fn must_pass(
     assert!(report.vacuous.is_empty(), "vacuous: {}\n{report}", report.vacuous.join("; "));
     // Bypass the test's output capture, which hides a passing test's output. Skip rules: too few runs track their
     // coverage.
-    for what in report.untried.iter().filter(|what| what.starts_with('`')) {
-        let _ = writeln!(std::io::stderr(), "not tried: {what}");
+    for Untried { kind, text } in &report.untried {
+        if matches!(kind, UntriedKind::Request | UntriedKind::Property | UntriedKind::Timer) {
+            let _ = writeln!(std::io::stderr(), "not tried: {text}");
+        }
     }
     report
 }
@@ -510,27 +512,30 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     }
     let off = tester.ir().rules.iter().enumerate().filter(|(_, rule)| properties.is_switched_off(rule));
     report.untried = report.reach.missing(tester);
-    report
-        .untried
-        .extend(off.map(|(i, _)| format!("the rule at {}, which needs another `--param`", tester.place(i))));
+    report.untried.extend(off.map(|(i, _)| {
+        UntriedKind::DisabledRule
+            .entry(format!("the rule at {}, which needs another `--param`", tester.place(i)))
+    }));
     if !tester.protocol.calls().is_empty() && !report.faults.0.contains_key(&Kind::Call) {
-        report.untried.insert(0, "no call failed: calls fail only while a fault is active".into());
+        report
+            .untried
+            .insert(0, UntriedKind::Other.entry("no call failed: calls fail only while a fault is active"));
     }
     let [nothing, some] = report.reach.unexercised_properties(tester);
     report.vacuous.extend(nothing);
-    report.untried.splice(0..0, some);
+    report.untried.splice(0..0, some.into_iter().map(|text| UntriedKind::Property.entry(text)));
     if report.faults.0.contains_key(&Kind::Replace) {
         let ghosts = tester.ir().relations.iter().filter(|r| r.ghost && r.durable);
         let lost = ghosts.map(|r| {
-            format!(
+            UntriedKind::Other.entry(format!(
                 "whether the rows of the ghost `{}` survive `replace`: they are lost with the disk",
                 r.name
-            )
+            ))
         });
         report.untried.splice(0..0, lost);
     }
     if options.shape.speculates && report.undone == 0 {
-        report.untried.insert(0, "no node ever had to roll back".into());
+        report.untried.insert(0, UntriedKind::Other.entry("no node ever had to roll back"));
     }
     if !report.left_out.is_empty() && options.shape.faults.kinds().next().is_none() {
         report.vacuous.push("none of the requested faults can occur in this protocol".into());

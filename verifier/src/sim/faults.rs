@@ -114,6 +114,31 @@ impl fmt::Display for Kind {
     }
 }
 
+/// A text is not a valid fault profile.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ParseFaultsError {
+    /// A preset, such as `all`, has a rate.
+    #[error("`{0}` takes no number; only a kind of fault does: write {0},crash=2")]
+    PresetWithRate(String),
+    /// A name is neither a preset nor a kind of fault.
+    #[error(
+        "there is no kind of fault `{name}`; the choices are none, delay, all, storm, {kinds}",
+        kinds = Vec::from_iter(Kind::ALL.iter().map(|kind| kind.name())).join(", ")
+    )]
+    UnknownKind {
+        /// The name.
+        name: String,
+    },
+    /// A rate is not a number from 0 to 1000.
+    #[error("`{rate}` is not a valid number of faults per run: write {kind}=0.5")]
+    Rate {
+        /// The kind of fault.
+        kind: String,
+        /// The rate, as written.
+        rate: String,
+    },
+}
+
 /// A fault profile: the enabled kinds, each with its average count per run.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Faults {
@@ -210,7 +235,7 @@ impl Faults {
 
     /// Parses `none`, `delay`, `all`, `storm`, or a list of kinds with optional rates: `crash,partition=0.5`. A kind
     /// listed with a preset overrides it: `all,skew=0`.
-    pub fn parse(text: &str) -> Result<Faults, String> {
+    pub fn parse(text: &str) -> Result<Faults, ParseFaultsError> {
         let (mut faults, mut kinds) = (Faults::none(), Vec::new());
         for word in text.split(',').map(str::trim).filter(|w| !w.is_empty()) {
             let (name, rate) = word.split_once('=').map_or((word, None), |(n, r)| (n.trim(), Some(r.trim())));
@@ -223,27 +248,21 @@ impl Faults {
             };
             if let Some(preset) = preset {
                 if rate.is_some() {
-                    return Err(format!(
-                        "`{name}` takes no number; only a kind of fault does: write {name},crash=2"
-                    ));
+                    return Err(ParseFaultsError::PresetWithRate(name.into()));
                 }
                 faults.rates.extend(preset.rates);
                 continue;
             }
             let Some(kind) = Kind::ALL.into_iter().find(|k| k.name() == name) else {
-                let known: Vec<&str> = Kind::ALL.iter().map(|k| k.name()).collect();
-                return Err(format!(
-                    "there is no kind of fault `{name}`; the choices are none, delay, all, storm, {}",
-                    known.join(", ")
-                ));
+                return Err(ParseFaultsError::UnknownKind { name: name.into() });
             };
             let rate = match rate {
                 None => Faults::usual(kind),
-                Some(rate) => {
-                    rate.parse().ok().filter(|r: &f64| r.is_finite() && (0.0..=1000.0).contains(r)).ok_or(
-                        format!("`{rate}` is not a valid number of faults per run: write {name}=0.5"),
-                    )?
-                }
+                Some(rate) => rate
+                    .parse()
+                    .ok()
+                    .filter(|r: &f64| r.is_finite() && (0.0..=1000.0).contains(r))
+                    .ok_or_else(|| ParseFaultsError::Rate { kind: name.into(), rate: rate.into() })?,
             };
             kinds.push((kind, rate));
         }
@@ -625,10 +644,10 @@ mod tests {
         assert!(!Faults::parse("all,skew=0").unwrap().kinds().any(|k| k == Kind::Skew));
         assert!(!Faults::all().kinds().any(|k| k == Kind::Replace));
         assert!(Faults::parse("all,replace").unwrap().kinds().any(|k| k == Kind::Replace));
-        assert!(Faults::parse("crsh").unwrap_err().contains("there is no kind of fault `crsh`"));
+        assert!(Faults::parse("crsh").unwrap_err().to_string().contains("there is no kind of fault `crsh`"));
         assert!(Faults::parse("crash=-1").is_err());
         assert_eq!(Faults::parse("hold=2,skew=0,storm"), Faults::parse("storm,hold=2,skew=0"));
-        assert!(Faults::parse("storm=2").unwrap_err().contains("takes no number"));
+        assert!(Faults::parse("storm=2").unwrap_err().to_string().contains("takes no number"));
     }
 
     #[test]

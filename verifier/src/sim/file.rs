@@ -15,7 +15,6 @@ use anabranch_core::node::{Layout, Protocol, RequestInfo, RoleLayout};
 use anabranch_core::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -117,15 +116,9 @@ impl Answer {
 }
 
 /// A counterexample file is malformed, or does not match the protocol.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct FileError(pub String);
-
-impl fmt::Display for FileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-impl std::error::Error for FileError {}
 
 fn wrong<T>(message: impl Into<String>) -> Result<T, FileError> {
     Err(FileError(message.into()))

@@ -62,7 +62,7 @@ pub use check::{Check, RunEnd, history};
 pub use client::{Call, End};
 pub use faults::{Fault, FaultKind, Faults, Kind, Tally};
 pub use plan::{Ask, Plan, Runtime, Shape, Vary};
-pub use reach::Coverage;
+pub use reach::{Coverage, Untried, UntriedKind};
 pub use shapes::Shapes;
 pub use tester::{CheckMaker, Tester};
 pub use workload::Workload;

@@ -28,18 +28,23 @@ const WAIT_US: [u64; 2] = [10_000_000, 60_000_000];
 /// Instances from this number on are assumed to be interchangeable.
 const DISTINCT: u32 = 3;
 
+/// Too few requests get a response even without failures, so there is no baseline.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("without any failure, only {served} of {total} simulated requests got a response", total = LATE)]
+pub struct Unresponsive {
+    served: usize,
+}
+
 /// The minimal sets of one or two instances without which more than a tenth of the requests fail, or an alarm is
 /// raised. Each of the [`REQUESTS`] is a tag with its encoded arguments.
 ///
 /// Fails if half of the requests get no response even without failures.
-pub fn fatal_sets(tester: Tester, requests: &[(u16, Vec<u8>)]) -> Result<Vec<Vec<Instance>>, String> {
+pub fn fatal_sets(tester: Tester, requests: &[(u16, Vec<u8>)]) -> Result<Vec<Vec<Instance>>, Unresponsive> {
     let tester = tester.for_comparison();
     let (healthy, always_alarms) = responses(&tester, requests, &[]);
     let served = healthy.iter().flatten().count();
     if 2 * served <= LATE {
-        return Err(format!(
-            "without any failure, only {served} of {LATE} simulated requests got a response"
-        ));
+        return Err(Unresponsive { served });
     }
     let mut known = BTreeMap::new();
     let mut is_fatal = |set: &[Instance]| {

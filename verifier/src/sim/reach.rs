@@ -7,6 +7,39 @@ use anabranch_core::node::NodeIndex;
 use anabranch_lang::ir::{Literal, Pattern, Protocol, RelationKind, RoleId, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Something that a campaign did not exercise.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Untried {
+    /// What it is.
+    pub kind: UntriedKind,
+    /// A description for the report.
+    pub text: String,
+}
+
+/// The kinds of [`Untried`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UntriedKind {
+    /// A request that was never sent, or never got a response.
+    Request,
+    /// A property that was not tested in full.
+    Property,
+    /// A timer that waits longer than a run lasts.
+    Timer,
+    /// Links between two roles that carried no message.
+    Link,
+    /// A rule that the params switch off.
+    DisabledRule,
+    /// Anything else, such as a rule that never fired or a node that received nothing.
+    Other,
+}
+
+impl UntriedKind {
+    /// An entry of this kind.
+    pub fn entry(self, text: impl Into<String>) -> Untried {
+        Untried { kind: self, text: text.into() }
+    }
+}
+
 /// The coverage of one or several runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Coverage {
@@ -107,15 +140,17 @@ impl Coverage {
     }
 
     /// Describes, in one sentence each, the requests, nodes, links and rules that were never exercised.
-    pub fn missing(&self, tester: &Tester) -> Vec<String> {
+    pub fn missing(&self, tester: &Tester) -> Vec<Untried> {
         let mut out = Vec::new();
         for request in tester.protocol.requests() {
             match self.requests.get(&request.tag) {
-                None => out.push(format!("`{}` was never requested", request.name)),
-                Some([0, n]) => out.push(format!(
+                None => {
+                    out.push(UntriedKind::Request.entry(format!("`{}` was never requested", request.name)))
+                }
+                Some([0, n]) => out.push(UntriedKind::Request.entry(format!(
                     "`{}` was never answered: {n} refused, lost or still pending",
                     request.name
-                )),
+                ))),
                 Some(_) => {}
             }
         }
@@ -123,36 +158,39 @@ impl Coverage {
             let is_alone = |role: &RoleId| tester.layout.roles[role.index()].instances == 1;
             if let Some(role) = of_two_nodes(tester.ir(), &property.body).filter(is_alone) {
                 let (name, role) = (&property.name, &tester.ir().role(role).name);
-                out.push(format!(
+                out.push(UntriedKind::Property.entry(format!(
                     "`{name}` compares two instances of `{role}`, but there is only one (use `--nodes {role}=3`)"
-                ));
+                )));
             }
         }
         let most = tester.pace.most();
         if let Some((delay, name)) =
             longest_timer(tester.ir(), &tester.params).filter(|(delay, _)| *delay > most)
         {
-            out.push(format!(
+            out.push(UntriedKind::Timer.entry(format!(
                 "`{name}` waits {delay:?}, but a faster timer limits waits in a run to about {most:.0?}: shorten it for some seeds with `--param`"
-            ));
+            )));
         }
         if self.uncertain > 0 && !tester.properties().is_empty() {
-            out.push(format!(
+            out.push(UntriedKind::Other.entry(format!(
                 "properties at the end of {} runs, in which some node's state was still speculative",
                 self.uncertain
-            ));
+            )));
         }
         self.ways(tester, &mut out);
         for (i, rule) in self.silent(tester) {
             let text = anabranch_lang::print::rule_text(tester.ir(), rule);
             let (place, runs) = (tester.place(i), self.watched);
-            out.push(format!("the rule at {place}, in the {runs} runs with rule coverage: {text}"));
+            out.push(
+                UntriedKind::Other
+                    .entry(format!("the rule at {place}, in the {runs} runs with rule coverage: {text}")),
+            );
         }
         out
     }
 
     /// Reports nodes that received nothing, and unused links between two roles whose other instances did communicate.
-    fn ways(&self, tester: &Tester, out: &mut Vec<String>) {
+    fn ways(&self, tester: &Tester, out: &mut Vec<Untried>) {
         let (layout, infos) = (&tester.layout, tester.protocol.role_infos());
         let nodes = layout.nodes();
         let met =
@@ -176,7 +214,10 @@ impl Coverage {
         for to in 0..nodes {
             if takes(to) && !(0..=nodes).any(|from| met(from, to)) {
                 let name = tester.shapes.place(layout, to);
-                out.push(format!("{name} never took part: no message or request reached it"));
+                out.push(
+                    UntriedKind::Other
+                        .entry(format!("{name} never took part: no message or request reached it")),
+                );
             }
             for from in (0..=nodes).filter(|from| *from != to) {
                 let (here, there) = (place(from), place(to));
@@ -203,9 +244,9 @@ impl Coverage {
                 } else {
                     ""
                 };
-                out.push(format!(
+                out.push(UntriedKind::Link.entry(format!(
                     "no message went from {some}{more}, although other instances communicated{why}"
-                ));
+                )));
             }
         }
     }

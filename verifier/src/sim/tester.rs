@@ -10,7 +10,7 @@ use super::tell::Teller;
 use super::workload::Workload;
 use super::world::World;
 use super::{Outcome, Violation};
-use crate::engine::catch_quietly;
+use crate::engine::{Panic, catch_quietly};
 use crate::property::Properties;
 use crate::trace::Trace;
 use anabranch_core::machine::ErasedMachine;
@@ -338,7 +338,7 @@ impl Tester {
         world.teller = teller;
         world.most_events = events;
         // A node's panic is a violation too. Afterwards, only the run's results and trace are read.
-        if let Err(text) = catch_quietly(|| world.run()) {
+        if let Err(Panic(text)) = catch_quietly(|| world.run()) {
             let violation =
                 Violation { property: "panic".into(), text, time_us: world.now_us, nodes: Vec::new() };
             world.tell_violation(&violation);

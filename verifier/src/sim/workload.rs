@@ -3,6 +3,7 @@
 use super::plan::Ask;
 use crate::random::Rng;
 use crate::workload::{Constants, Request, Requests};
+use anabranch_core::data::TextError;
 use anabranch_core::node::{Layout, Protocol, RequestInfo};
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
@@ -10,6 +11,27 @@ use std::sync::Arc;
 
 /// A user's generator. Given an RNG and a request's number in the run, it returns the request's name and arguments.
 pub type Generator = dyn Fn(&mut Rng, u32) -> (String, Vec<Value>) + Send + Sync;
+
+/// A fixed value for an argument does not fit the protocol's requests.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ArgumentError {
+    /// The text has no `=`.
+    #[error("`{0}` has no value: write NAME=VALUE")]
+    NoValue(String),
+    /// No request has an argument of this name.
+    #[error("no request has an argument `{0}`")]
+    Unknown(String),
+    /// The value does not have the argument's type.
+    #[error("`{text}` is not a valid {ty}: {source}")]
+    Value {
+        /// The value, as written.
+        text: String,
+        /// The argument's type.
+        ty: String,
+        /// The parser's error.
+        source: TextError,
+    },
+}
 
 /// The source of the clients' requests.
 #[derive(Clone)]
@@ -43,16 +65,17 @@ impl Workload {
         Workload { generator: Some(generator), ..Workload::random(protocol, layout) }
     }
     /// Parses `name=value`, and adds the value to those that replace generated values for all arguments called `name`.
-    pub fn add_argument(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), String> {
-        let (name, text) =
-            given.split_once('=').ok_or_else(|| format!("`{given}` has no value: write NAME=VALUE"))?;
-        let mut found = Err(format!("no request has an argument `{name}`"));
+    pub fn add_argument(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), ArgumentError> {
+        let (name, text) = given.split_once('=').ok_or_else(|| ArgumentError::NoValue(given.into()))?;
+        let mut found = Err(ArgumentError::Unknown(name.into()));
         for request in &self.requests {
             let Some(place) = request.args.iter().position(|(arg, _)| *arg == name) else { continue };
             let schema = &request.args[place].1;
-            let value = schema
-                .parse(text, protocol.roles())
-                .map_err(|e| format!("`{text}` is not a valid {}: {e}", schema.named(protocol.roles())))?;
+            let value = schema.parse(text, protocol.roles()).map_err(|source| ArgumentError::Value {
+                text: text.into(),
+                ty: schema.named(protocol.roles()),
+                source,
+            })?;
             self.given.entry((request.tag, place)).or_default().push(value);
             found = Ok(());
         }

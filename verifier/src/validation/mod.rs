@@ -12,6 +12,7 @@ use crate::eval::{Closed, Items, closed, steps};
 use crate::interp::Interp;
 use crate::random::Rng;
 use crate::workload::BEGIN_MS;
+use crate::world::SetupError;
 use crate::world::sizes::layout;
 use crate::world::system::plain;
 use anabranch_core::node::{Ids, Layout, NodePosition, Setup, TickArgs};
@@ -56,7 +57,7 @@ pub fn validate(
     role: &str,
     items: &Items,
     seed: u64,
-) -> Result<Validation, String> {
+) -> Result<Validation, SetupError> {
     let mut items = items.clone();
     (items.panics, items.guessed) = Default::default();
     let (before, after) = (plain(Arc::new(before.clone()))?, plain(Arc::new(after.clone()))?);
@@ -94,13 +95,13 @@ struct Version {
 }
 
 impl Version {
-    fn new(protocol: &Arc<Protocol>, role: &str, items: &Items) -> Result<Version, String> {
+    fn new(protocol: &Arc<Protocol>, role: &str, items: &Items) -> Result<Version, SetupError> {
         let index = protocol.roles.iter().position(|r| r.name == role);
-        let role = RoleId(index.ok_or_else(|| format!("there is no role `{role}`"))? as u32);
+        let role = RoleId(index.ok_or_else(|| SetupError::UnknownRole(role.into()))? as u32);
         let leaves =
             Vec::from_iter((0..READINGS).map(|n| Arc::new(Closed::with_symbols(protocol, items, n))));
         match &leaves[0].unsupported {
-            Some(what) => Err(format!("{what} cannot be run from the source")),
+            Some(what) => Err(SetupError::Unsupported(format!("{what} cannot be run from the source"))),
             None => Ok(Version { protocol: protocol.clone(), role, leaves }),
         }
     }

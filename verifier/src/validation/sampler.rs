@@ -8,7 +8,7 @@ use crate::eval::Items;
 use crate::eval::items::schema;
 use crate::eval::ty::{Ty, Width};
 use crate::random::Rng;
-use crate::workload::{Constants, made_up_id};
+use crate::workload::{Constants, compose, made_up_id};
 use anabranch_core::data::{Bytes, Schema};
 use anabranch_core::id::Req;
 use anabranch_core::node::Layout;
@@ -137,11 +137,8 @@ impl<'a> Sampler<'a> {
     }
 
     fn value(&self, schema: &Schema, dice: &mut Rng) -> Value {
-        let fields = |fields: &[(String, Schema)], dice: &mut Rng| {
-            Vec::from_iter(fields.iter().map(|(_, field)| self.value(field, dice)))
-        };
+        let composed = |choice, dice: &mut Rng| compose(schema, choice, |part| self.value(part, dice));
         match schema {
-            Schema::Unit => Value::Unit,
             Schema::Bool => Value::Bool(dice.percent(50)),
             Schema::Int { signed, bits } => {
                 let n = *dice.pick(&self.ints);
@@ -157,16 +154,10 @@ impl<'a> Sampler<'a> {
             ),
             Schema::Id => made_up_id(dice.below(self.range)),
             Schema::Req => Value::Req(Req { session: 1, number: dice.within(1, self.range) as u64 }),
-            Schema::Tuple(items) => Value::tuple(items.iter().map(|item| self.value(item, dice))),
-            Schema::Struct(_, all) => Value::tuple(fields(all, dice)),
-            Schema::Option(item) => Value::Option(dice.percent(70).then(|| Box::new(self.value(item, dice)))),
-            Schema::List(item) => Value::List((0..dice.below(3)).map(|_| self.value(item, dice)).collect()),
-            Schema::Enum(_, variants) if variants.is_empty() => Value::Unit,
-            Schema::Enum(_, variants) => {
-                let index = dice.below(variants.len());
-                let (name, all) = &variants[index];
-                Value::Variant(index as u32, name.as_str().into(), fields(all, dice).into())
-            }
+            Schema::Option(_) => composed(usize::from(dice.percent(70)), dice),
+            Schema::List(_) => composed(dice.below(3), dice),
+            Schema::Enum(_, variants) if !variants.is_empty() => composed(dice.below(variants.len()), dice),
+            _ => composed(0, dice),
         }
     }
 }

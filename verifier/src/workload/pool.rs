@@ -1,6 +1,6 @@
 //! Generates values of any schema from a small pool.
 
-use super::Constants;
+use super::{Constants, compose};
 use crate::random::Rng;
 use anabranch_core::data::{Bytes, Schema};
 use anabranch_core::id::{Id, Req};
@@ -84,12 +84,9 @@ impl Pool {
     /// Generates a value. Byte strings that are not shared contain `number`, the request's number, so that they are
     /// distinguishable. One in ten begins with `no`, for applications that refuse such values.
     pub fn generate(&self, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
+        let composed =
+            |choice, dice: &mut Rng| compose(schema, choice, |part| self.generate(part, dice, number));
         match schema {
-            Schema::Unit => Value::Unit,
-            Schema::Tuple(items) => Value::tuple(items.iter().map(|s| self.generate(s, dice, number))),
-            Schema::Struct(_, fields) => {
-                Value::tuple(fields.iter().map(|(_, s)| self.generate(s, dice, number)))
-            }
             Schema::Bool => Value::Bool(dice.percent(50)),
             Schema::Int { signed, bits: bits @ ..=64 } if self.has_extremes && dice.percent(40) => {
                 let width = crate::eval::ty::Width { signed: *signed, bits: *bits };
@@ -119,24 +116,18 @@ impl Pool {
             Schema::Addr(role) => Value::Addr(*role, dice.below(self.instances(*role) as usize) as u32),
             Schema::Id => made_up_id(dice.below(4)),
             Schema::Req => Value::Req(Req { session: 1, number: dice.below(4) as u64 }),
-            Schema::Option(_) if dice.percent(30) => Value::Option(None),
-            Schema::Option(inner) => Value::Option(Some(Box::new(self.generate(inner, dice, number)))),
-            Schema::List(inner) => {
+            Schema::Option(_) => composed(usize::from(!dice.percent(30)), dice),
+            Schema::List(_) => {
                 let mut len = dice.below(3);
                 // Rules may compare its length with a constant.
                 let longer = Vec::from_iter(self.ints.iter().filter(|n| (3..=LONGEST).contains(*n)));
                 if len == 2 && !longer.is_empty() && dice.percent(30) {
                     len = **dice.pick(&longer) as usize;
                 }
-                Value::List((0..len).map(|_| self.generate(inner, dice, number)).collect())
+                composed(len, dice)
             }
-            Schema::Enum(_, variants) if variants.is_empty() => Value::Unit,
-            Schema::Enum(_, variants) => {
-                let index = dice.below(variants.len());
-                let (name, fields) = &variants[index];
-                let items = fields.iter().map(|(_, s)| self.generate(s, dice, number)).collect();
-                Value::Variant(index as u32, name.as_str().into(), items)
-            }
+            Schema::Enum(_, variants) if !variants.is_empty() => composed(dice.below(variants.len()), dice),
+            _ => composed(0, dice),
         }
     }
 

@@ -158,6 +158,11 @@ pub(crate) fn interchangeable(p: &Protocol, family: u16) -> bool {
     !p.roles.iter().any(|r| own(&r.name) && r.partitioned) && blind(p, &holds, &own)
 }
 
+/// Whether rules generate ids, and can observe their order or their routes. The model tries only one of each.
+pub fn observes_generated_ids(p: &Protocol) -> bool {
+    (0..p.roles.len() as u32).any(|role| !minting(p, RoleId(role)).is_empty()) && !ids_are_opaque(p)
+}
+
 /// Whether generated ids may be renamed, because rules only compare them for equality.
 pub(crate) fn ids_are_opaque(p: &Protocol) -> bool {
     let harmless = |word: &str| p.roles.iter().any(|r| word == r.name);

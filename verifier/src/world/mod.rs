@@ -44,29 +44,32 @@
 //!
 //! [`Engine`]: crate::engine::Engine
 
-pub mod ask;
+mod ask;
 mod copies;
 pub(crate) mod coverage;
+mod error;
 pub mod flow;
 pub mod history;
 pub mod intern;
 pub mod local;
 pub mod moves;
 mod outside;
+pub mod retries;
 pub(crate) mod sizes;
 pub mod state;
 mod story;
 pub mod system;
 mod trace;
 
-pub use ask::told;
+pub use error::SetupError;
 pub use history::{History, Operation, Response};
 pub use moves::{Move, Moved};
 pub(crate) use outside::is_effect;
 pub use state::State;
-pub use system::{Call, Scope, System};
+pub use system::{Scope, System};
 
 use crate::property::{NodeState, Properties, Violation};
+use crate::workload::Call;
 use anabranch_core::node::{NodeIndex, NodePosition};
 use anabranch_lang::ir::RoleId;
 use ask::Ask;
@@ -127,9 +130,9 @@ pub(crate) struct Message {
 
 impl World {
     /// Creates a world with empty caches. Fails if the program is unsupported, or the scope does not fit it.
-    pub fn new(system: System, scope: Scope) -> Result<World, String> {
+    pub fn new(system: System, scope: Scope) -> Result<World, SetupError> {
         if let Some(what) = system.unsupported() {
-            return Err(format!("the model checker does not support {what}"));
+            return Err(SetupError::Unsupported(format!("the model checker does not support {what}")));
         }
         sizes::have_timers(&[&system.protocol], &scope.limits)?;
         let layout = system.layout.clone();
@@ -164,20 +167,20 @@ impl World {
 
     /// Switches to another scope. The cached transitions of single nodes are kept, which saves most of the work of a
     /// similar search. Fails if the scope's requests do not fit the program.
-    pub fn again(&mut self, scope: Scope) -> Result<(), String> {
+    pub fn again(&mut self, scope: Scope) -> Result<(), SetupError> {
         let (mut calls, mut offsets, mut total) = (Vec::new(), Vec::new(), 0);
         for (client, script) in scope.clients.iter().enumerate() {
             offsets.push(total);
             total += script.len();
             let call = |(op, call): (usize, &Call)| Ask::new(&self.system, client, op, call, &mut self.facts);
-            calls.push(script.iter().enumerate().map(call).collect::<Result<Vec<_>, String>>()?);
+            calls.push(script.iter().enumerate().map(call).collect::<Result<Vec<_>, _>>()?);
         }
         // The order of requests and the responses that a crash loses are 64-bit sets. A single client without crashes
         // needs neither.
         if total > 64 && (scope.clients.len() > 1 || scope.crashes > 0) {
-            return Err(
-                "with several clients or a crash, the model checker supports at most 64 requests".into()
-            );
+            return Err(SetupError::Scope(
+                "with several clients or a crash, the model checker supports at most 64 requests".into(),
+            ));
         }
         if (scope.crashes > 0, scope.seeds) != (self.scope.crashes > 0, self.scope.seeds) {
             self.locals.forget_steps();

@@ -1,5 +1,6 @@
 //! The default sizes of a protocol's roles, and the names of its timers.
 
+use super::SetupError;
 use anabranch_core::node::Layout;
 use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,9 +43,9 @@ pub fn timers(p: &Protocol) -> BTreeSet<String> {
 }
 
 /// Fails if `limits` names a timer that none of the protocols has.
-pub(crate) fn have_timers(protocols: &[&Protocol], limits: &BTreeMap<String, u32>) -> Result<(), String> {
+pub(crate) fn have_timers(protocols: &[&Protocol], limits: &BTreeMap<String, u32>) -> Result<(), SetupError> {
     let all = BTreeSet::from_iter(protocols.iter().flat_map(|p| timers(p)));
     let Some(name) = limits.keys().find(|name| !all.contains(*name)) else { return Ok(()) };
     let all = if all.is_empty() { "none".into() } else { Vec::from_iter(all).join(", ") };
-    Err(format!("there is no timer `{name}`\n  help: timers: {all}"))
+    Err(SetupError::Scope(format!("there is no timer `{name}`\n  help: timers: {all}")))
 }

@@ -1,5 +1,6 @@
 //! The inputs of a search: a [`System`] is a protocol with its layout and engines, and a [`Scope`] bounds its runs.
 
+use super::SetupError;
 use super::copies::Counted;
 use super::flow;
 use super::intern::Facts;
@@ -13,7 +14,7 @@ use crate::interp::{DerivationCounter, Interp};
 use crate::property::Properties;
 use crate::random::Rng;
 use crate::routing;
-use crate::workload::{Constants, Pool};
+use crate::workload::{Call, Constants, Pool, RequestError};
 use anabranch_core::count;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
@@ -67,17 +68,6 @@ const ATTEMPTS: u32 = 4;
 /// The index of the client that sent `req`, or a very large number if no client did.
 pub(super) fn client_of(req: Req) -> usize {
     (req.session as u32).wrapping_sub(1) as usize
-}
-
-/// A request that a client makes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Call {
-    /// The request's name.
-    pub request: String,
-    /// The instance that the request is sent to.
-    pub at: u32,
-    /// The arguments, without the `Req`.
-    pub args: Vec<Value>,
 }
 
 /// Defines the runs that a search covers. These bounds limit the model; they do not cut a search short.
@@ -174,12 +164,12 @@ impl Leaves for Thunks {
 }
 
 /// Parses a protocol. On failure, returns the first error as one line.
-fn parse(text: &str) -> Result<Arc<Protocol>, String> {
+fn parse(text: &str) -> Result<Arc<Protocol>, SetupError> {
     let parsed = anabranch_lang::parse_str(text);
     if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
-        return Err(format!("{}: {}", error.primary.0.start().line, error.message));
+        return Err(SetupError::Program(format!("{}: {}", error.primary.0.start().line, error.message)));
     }
-    parsed.protocol.map(Arc::new).ok_or_else(|| "no protocol".into())
+    parsed.protocol.map(Arc::new).ok_or_else(|| SetupError::Program("no protocol".into()))
 }
 
 /// The rules of a compiled protocol, with the integers in `params` as defaults, so that `require`s use those values.
@@ -189,7 +179,7 @@ fn parse(text: &str) -> Result<Arc<Protocol>, String> {
 pub fn rules_of(
     descriptor: &dyn node::Protocol,
     params: &BTreeMap<String, Value>,
-) -> Result<Protocol, String> {
+) -> Result<Protocol, SetupError> {
     let mut rules = Arc::unwrap_or_clone(parse(descriptor.text())?);
     for (name, value) in params {
         if let Value::Int(n) = value {
@@ -203,7 +193,7 @@ pub fn rules_of(
 ///
 /// # Errors
 /// If the protocol uses a construct that cannot be expanded.
-pub fn plain(protocol: Arc<Protocol>) -> Result<Arc<Protocol>, String> {
+pub fn plain(protocol: Arc<Protocol>) -> Result<Arc<Protocol>, SetupError> {
     let mut rest = (*protocol).clone();
     let mut logged = BTreeSet::new();
     for relation in &mut rest.relations {
@@ -211,8 +201,9 @@ pub fn plain(protocol: Arc<Protocol>) -> Result<Arc<Protocol>, String> {
             logged.insert(relation.name.clone());
         }
     }
-    let mut out = anabranch_lang::expand::expand(&rest)
-        .map_err(|all| all.iter().map(|d| d.message.clone()).collect::<Vec<_>>().join("; "))?;
+    let mut out = anabranch_lang::expand::expand(&rest).map_err(|all| {
+        SetupError::Program(Vec::from_iter(all.iter().map(|d| d.message.clone())).join("; "))
+    })?;
     for relation in out.relations.iter_mut().filter(|r| r.kind == RelationKind::Message) {
         relation.delivery.logged = logged.contains(&relation.name);
     }
@@ -222,32 +213,42 @@ pub fn plain(protocol: Arc<Protocol>) -> Result<Arc<Protocol>, String> {
 impl System {
     /// Runs a program's text on the reference interpreter. Its expressions must be in the closed subset of
     /// [`crate::eval`].
-    pub fn interpreted(text: &str, instances: &[u32]) -> Result<System, String> {
+    pub fn interpreted(text: &str, instances: &[u32]) -> Result<System, SetupError> {
         System::of_protocol(parse(text)?, instances, false)
     }
 
     /// Like [`System::interpreted`], but on the plan executor, which is faster.
-    pub fn planned(text: &str, instances: &[u32]) -> Result<System, String> {
+    pub fn planned(text: &str, instances: &[u32]) -> Result<System, SetupError> {
         System::of_protocol(parse(text)?, instances, true)
     }
 
     /// Like [`System::planned`], but expands all constructs of scaled protocols into plain rules
     /// ([`anabranch_lang::expand`]), as compilation does. The other constructors assume that no crash loses a `logged`
     /// message.
-    pub fn in_plain_rules(text: &str, instances: &[u32]) -> Result<System, String> {
+    pub fn in_plain_rules(text: &str, instances: &[u32]) -> Result<System, SetupError> {
         let said = parse(text)?;
-        let plain = anabranch_lang::expand::expand(&said).map_err(|errors| errors[0].message.clone())?;
+        let plain = anabranch_lang::expand::expand(&said)
+            .map_err(|errors| SetupError::Program(errors[0].message.clone()))?;
         System::of_protocol(Arc::new(plain), instances, true)
     }
 
     /// Runs a checked protocol on the interpreter or, if `planned`, on the executor. Streams and similar constructs are
     /// first expanded into plain rules.
-    pub fn of_protocol(protocol: Arc<Protocol>, instances: &[u32], planned: bool) -> Result<System, String> {
+    pub fn of_protocol(
+        protocol: Arc<Protocol>,
+        instances: &[u32],
+        planned: bool,
+    ) -> Result<System, SetupError> {
         if instances.len() != protocol.roles.len() {
-            return Err(format!("{} roles, but {} sizes", protocol.roles.len(), instances.len()));
+            return Err(SetupError::Scope(format!(
+                "{} roles, but {} sizes",
+                protocol.roles.len(),
+                instances.len()
+            )));
         }
         let protocol = plain(protocol)?;
-        let closed = Closed::new(&protocol).map_err(|e| e[0].to_string())?;
+        let closed =
+            Closed::new(&protocol).map_err(|errors| SetupError::Unsupported(errors[0].to_string()))?;
         Ok(System::evaluated(protocol, closed, BTreeMap::new(), Layout::of(instances), planned))
     }
 
@@ -345,14 +346,18 @@ impl System {
         descriptor: &'static dyn node::Protocol,
         instances: &[u32],
         params: BTreeMap<String, Value>,
-    ) -> Result<System, String> {
+    ) -> Result<System, SetupError> {
         let protocol = Arc::new(rules_of(descriptor, &params)?);
         if instances.len() != protocol.roles.len() {
-            return Err(format!("{} roles, but {} sizes", protocol.roles.len(), instances.len()));
+            return Err(SetupError::Scope(format!(
+                "{} roles, but {} sizes",
+                protocol.roles.len(),
+                instances.len()
+            )));
         }
         let layout = Layout::of(instances);
         if let Some(problem) = descriptor.check(&layout, &params).into_iter().next() {
-            return Err(problem);
+            return Err(SetupError::Scope(problem));
         }
         let defaults = descriptor.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
         let mut all: BTreeMap<String, Value> = defaults.collect();
@@ -403,9 +408,9 @@ impl System {
     }
 
     /// Sets the number of partitions of a role.
-    pub fn partitioned(mut self, role: &str, partitions: u32) -> Result<System, String> {
+    pub fn partitioned(mut self, role: &str, partitions: u32) -> Result<System, SetupError> {
         let found = self.protocol.roles.iter().position(|r| r.name == role);
-        let place = found.ok_or_else(|| format!("there is no role `{role}`"))?;
+        let place = found.ok_or_else(|| SetupError::UnknownRole(role.into()))?;
         let mut layout = (*self.layout).clone();
         layout.roles[place].partitions = partitions.max(1);
         self.layout = Arc::new(layout);
@@ -424,15 +429,15 @@ impl System {
     }
 
     /// Fails if a `require` does not hold. For a compiled protocol, the constructor checks this.
-    pub(crate) fn meets_requirements(&self) -> Result<(), String> {
+    pub(crate) fn meets_requirements(&self) -> Result<(), SetupError> {
         let seat = NodePosition { role: 0, instance: 0, partition: 0 };
         let env = Env { layout: self.layout.clone(), seat, params: self.params.clone() };
         let fails = |e: &&Expr| self.leaves.eval(e.leaf.0, &[], &env) != Some(Value::Bool(true));
         self.protocol.requires.iter().find(fails).map_or(Ok(()), |e| {
-            Err(format!(
+            Err(SetupError::Scope(format!(
                 "`require {}` does not hold\n  help: see `--nodes`, `--partitions` and `--param`",
                 e.tokens.0
-            ))
+            )))
         })
     }
 
@@ -562,17 +567,21 @@ impl System {
         op: usize,
         call: &Call,
         facts: &mut Facts,
-    ) -> Result<(u32, u32), String> {
+    ) -> Result<(u32, u32), RequestError> {
         let name = &call.request;
         let found = self
             .protocol
             .relations
             .iter()
             .position(|r| r.name == *name && matches!(r.kind, RelationKind::Request(_)));
-        let rel = RelId(found.ok_or_else(|| format!("there is no request `{name}`"))? as u32);
+        let rel = RelId(found.ok_or_else(|| RequestError::Unknown(name.clone()))? as u32);
         let columns = self.protocol.relation(rel).columns.len() - 1;
         if columns != call.args.len() {
-            return Err(format!("`{name}` has {}, not {}", count(columns, "argument"), call.args.len()));
+            return Err(RequestError::Invalid(format!(
+                "`{name}` has {}, not {}",
+                count(columns, "argument"),
+                call.args.len()
+            )));
         }
         let req = self.req(client, op as u32 * self.attempts());
         facts.pin(&call.args);
@@ -587,9 +596,9 @@ impl System {
         };
         match self.receivers(rel, at, &row)[..] {
             [node] => Ok((node, facts.number(rel, &row))),
-            _ => Err(format!(
+            _ => Err(RequestError::Invalid(format!(
                 "`{name}` is sent to instance {at}, but there are only {size}, numbered from 0\n  help: add instances with `--nodes ROLE=N`"
-            )),
+            ))),
         }
     }
 

@@ -5,7 +5,7 @@ use anabranch_verifier::equivalence::check::{
     Checked, Evidence, Judgement, Options, QUICK, of_files, of_sources,
 };
 use anabranch_verifier::eval::Items;
-use anabranch_verifier::world::Call;
+use anabranch_verifier::workload::Call;
 
 const PBFT: &str = include_str!("../../testdata/comparison/pbft.rs");
 const TRIM: &str = include_str!("../../testdata/comparison/trim.anabranch");

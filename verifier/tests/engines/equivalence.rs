@@ -3,7 +3,8 @@ use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::check::Evidence;
 use anabranch_verifier::equivalence::sample::{Runs, sampled};
 use anabranch_verifier::equivalence::*;
-use anabranch_verifier::world::{Call, Scope, System};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, System};
 
 /// Random runs, each matched by a search, find most of the differences that the exhaustive comparison finds, and no
 /// others.
@@ -57,7 +58,8 @@ fn a_stopped_search_does_not_match() {
 #[test]
 fn a_choice_tells_nothing_apart() {
     use anabranch_core::value::Value;
-    use anabranch_verifier::world::{Call, Scope, System};
+    use anabranch_verifier::workload::Call;
+    use anabranch_verifier::world::{Scope, System};
     let ask = || vec![Call { request: "set".into(), at: 0, args: vec![Value::Int(1)] }];
     let system = |idle: usize| {
         let roles: String = (0..idle).map(|i| format!("role idle{i}; ")).collect();
@@ -77,7 +79,8 @@ fn a_choice_tells_nothing_apart() {
 #[test]
 fn a_missing_retry_is_a_difference() {
     use anabranch_core::value::Value;
-    use anabranch_verifier::world::{Call, Scope, System};
+    use anabranch_verifier::workload::Call;
+    use anabranch_verifier::world::{Scope, System};
     let again = "store(r) @ p <~ again(r), peer(p);";
     let text = format!(
         "protocol p; role node; role peer; request put(k: u64) -> () at node;
@@ -112,7 +115,8 @@ fn a_missing_retry_is_a_difference() {
 #[test]
 fn calls_are_answered_alike_and_tell_their_arguments() {
     use anabranch_core::value::Value;
-    use anabranch_verifier::world::{Call, Scope, System};
+    use anabranch_verifier::workload::Call;
+    use anabranch_verifier::world::{Scope, System};
     let text = "protocol p; role shop; request buy(cents: u64) -> (n: u64) at shop;
         call charge(cents: u64 => tip: u64) -> (n: u64) at shop;
         at shop { table open(r: Req, cents: u64); open(r, c) <= buy(r, c); charge(c, 1) <~ buy(_, c);

@@ -1,7 +1,8 @@
 use anabranch_core::value::Value;
 use anabranch_verifier::explore::search::search;
 use anabranch_verifier::explore::*;
-use anabranch_verifier::world::{Call, Scope, System, World};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::{Scope, System, World};
 use std::collections::BTreeSet;
 
 /// Two-phase commit as in the library, with numbers as payloads. Participants vote no for 0.
@@ -243,7 +244,7 @@ fn firings_may_be_limited() {
     let system = System::planned(text, &[1]).expect("a program");
     let unknown = Scope { limits: [("tock".to_string(), 3)].into(), ..scope };
     assert_eq!(
-        World::new(system, unknown).err().as_deref(),
+        World::new(system, unknown).err().map(|error| error.to_string()).as_deref(),
         Some("there is no timer `tock`\n  help: timers: tick")
     );
 }

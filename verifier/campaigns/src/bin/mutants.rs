@@ -50,7 +50,7 @@ fn main() -> ExitCode {
             continue;
         }
         if name == "--pair" {
-            let files = args.next().zip(args.next()).ok_or(USAGE.to_string());
+            let files = args.next().zip(args.next()).ok_or_else(|| anyhow::Error::msg(USAGE));
             match files.and_then(|(base, derived)| Scaled::of_files(base.as_ref(), derived.as_ref())) {
                 Ok(pair) => pairs.push(pair),
                 Err(why) => {

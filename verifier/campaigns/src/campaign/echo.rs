@@ -15,6 +15,7 @@ use anabranch_core::node::{self, Env, Ids, Layout, Leaves, NodePosition, Setup};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
 use anabranch_verifier::engine::Outcome;
+use anabranch_verifier::workload::compose;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,9 +40,9 @@ pub fn program(
     descriptor: &'static dyn node::Protocol,
     layout: Layout,
     role: u16,
-) -> Result<Program, String> {
+) -> anyhow::Result<Program> {
     let parsed = anabranch_lang::parse_str(descriptor.text());
-    let protocol = parsed.protocol.ok_or_else(|| format!("{:?}", parsed.diagnostics))?;
+    let protocol = parsed.protocol.ok_or_else(|| anyhow::anyhow!("{:?}", parsed.diagnostics))?;
     let params = descriptor.params().into_iter();
     let defaults = params.filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
     let setup = Setup {
@@ -134,11 +135,8 @@ impl Echo {
                 return (*self.dice.pick(&fits)).clone();
             }
         }
-        let mut all = |parts: &[(String, Schema)]| -> Vec<Value> {
-            parts.iter().map(|(_, part)| self.value(part, depth.saturating_sub(1))).collect()
-        };
+        let less = depth.saturating_sub(1);
         match shape {
-            Schema::Unit => Value::Unit,
             Schema::Bool => Value::Bool(self.dice.percent(50)),
             Schema::Int { .. } => Value::Int(self.dice.below(5) as i128),
             Schema::Duration => Value::Duration(Duration::from_micros(self.dice.below(5) as u64 * 500)),
@@ -150,25 +148,16 @@ impl Echo {
             }
             Schema::Id => Value::Id(Id { route: 1, node: 9, serial: self.dice.below(3) as u64 }),
             Schema::Req => Value::Req(Req { session: 1, number: self.dice.below(4) as u64 }),
-            Schema::Tuple(parts) => {
-                Value::tuple(parts.iter().map(|part| self.value(part, depth)).collect::<Vec<_>>())
-            }
-            Schema::Option(inner) => {
-                let some = self.dice.percent(65);
-                Value::Option(some.then(|| Box::new(self.value(inner, depth))))
-            }
-            Schema::List(inner) => {
-                let n = if depth == 0 { 0 } else { self.dice.below(3) };
-                Value::List((0..n).map(|_| self.value(inner, depth - 1)).collect())
-            }
-            Schema::Struct(_, fields) => Value::tuple(all(fields)),
-            Schema::Enum(_, variants) => {
-                let index = self.dice.below(variants.len());
-                let (name, fields) = &variants[index];
-                let fields: Vec<Value> =
-                    fields.iter().map(|(_, part)| self.value(part, depth.saturating_sub(1))).collect();
-                Value::Variant(index as u32, name.as_str().into(), fields.into())
-            }
+            Schema::Unit | Schema::Tuple(_) => self.composed(shape, |_| 0, depth),
+            Schema::Option(_) => self.composed(shape, |dice| usize::from(dice.percent(65)), depth),
+            Schema::List(_) => self.composed(shape, |dice| if depth == 0 { 0 } else { dice.below(3) }, less),
+            Schema::Struct(..) => self.composed(shape, |_| 0, less),
+            Schema::Enum(_, variants) => self.composed(shape, |dice| dice.below(variants.len()), less),
         }
+    }
+
+    fn composed(&mut self, shape: &Schema, choose: impl FnOnce(&mut Rng) -> usize, depth: usize) -> Value {
+        let choice = choose(&mut self.dice);
+        compose(shape, choice, |part| self.value(part, depth))
     }
 }

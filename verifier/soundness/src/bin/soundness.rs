@@ -85,7 +85,7 @@ fn accepted(path: &str) -> ExitCode {
             Ok(())
         })
     });
-    println!("{}", ran.as_ref().map_or_else(String::clone, |()| format!("{total:?}")));
+    println!("{}", ran.as_ref().map_or_else(ToString::to_string, |()| format!("{total:?}")));
     ExitCode::from(u8::from(ran.is_err() || total.contains_key(&campaign::Outcome::Wrong)))
 }
 
@@ -132,7 +132,7 @@ fn attempt(file: &str) -> ExitCode {
 }
 
 fn tell(page: &str, title: &str) -> ExitCode {
-    let text = std::fs::read_to_string(page).map_err(|e| format!("{page}: {e}"));
+    let text = std::fs::read_to_string(page).map_err(|e| anyhow::anyhow!("{page}: {e}"));
     let pinned = match text.and_then(|text| pinned::read(&text)) {
         Ok(pinned) => pinned,
         Err(problem) => {

@@ -16,7 +16,9 @@ use anabranch_rewriter::routing::Routings;
 use anabranch_rewriter::{Cut, Refusal, cuts};
 use anabranch_verifier::equivalence::sample::{Runs, sampled};
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
-use anabranch_verifier::world::{Call, Scope};
+use anabranch_verifier::workload::Call;
+use anabranch_verifier::world::Scope;
+use anyhow::{Context, anyhow};
 
 /// A rewrite of the role `node`.
 #[derive(Clone, Copy, Debug)]
@@ -178,23 +180,24 @@ impl Entry {
     }
 
     /// Checks the entry's refusal, and the result of forcing it.
-    pub fn judge(&self) -> Result<(), String> {
+    pub fn judge(&self) -> anyhow::Result<()> {
         let text = self.text();
         let parsed = anabranch_lang::parse_str(&text);
         if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
-            return Err(format!("is no program: {error}"));
+            return Err(anyhow!("is no program: {error}"));
         }
-        let p = parsed.protocol.ok_or("is no program")?;
+        let p = parsed.protocol.context("is no program")?;
         match self.rewrite(&p, false) {
-            Ok(_) => return Err("is not refused".into()),
+            Ok(_) => return Err(anyhow!("is not refused")),
             Err(refusal) => {
                 let start = refusal.diagnostic.primary.0.start();
                 let line = text.lines().nth(start.line - 1).unwrap_or_default();
                 let found: String = line.chars().skip(start.column).collect();
                 if refusal.item.to_string() != self.item || !found.starts_with(self.at) {
-                    return Err(format!(
+                    return Err(anyhow!(
                         "is refused for {} at `{found}`: {}",
-                        refusal.item, refusal.diagnostic
+                        refusal.item,
+                        refusal.diagnostic
                     ));
                 }
             }
@@ -204,23 +207,23 @@ impl Entry {
                 Ok(derived)
                     if system((&derived, &ones(&derived))).is_ok_and(|s| s.unsupported().is_none()) =>
                 {
-                    Err("can be built and run when forced".into())
+                    Err(anyhow!("can be built and run when forced"))
                 }
                 _ => Ok(()),
             },
             Forced::Differs(small) => {
                 let compared = self.compare(&p, small)?;
-                if compared.verdict.refuted() { Ok(()) } else { Err(format!("no difference: {compared}")) }
+                if compared.verdict.refuted() { Ok(()) } else { Err(anyhow!("no difference: {compared}")) }
             }
             Forced::Same(small, _) => {
                 let compared = self.compare(&p, small)?;
-                if compared.verdict.matched() { Ok(()) } else { Err(format!("not the same: {compared}")) }
+                if compared.verdict.matched() { Ok(()) } else { Err(anyhow!("not the same: {compared}")) }
             }
         }
     }
 
-    fn compare(&self, p: &Protocol, small: Small) -> Result<Compared, String> {
-        let derived = self.rewrite(p, true).map_err(|r| format!("cannot be forced: {}", r.diagnostic))?;
+    fn compare(&self, p: &Protocol, small: Small) -> anyhow::Result<Compared> {
+        let derived = self.rewrite(p, true).map_err(|r| anyhow!("cannot be forced: {}", r.diagnostic))?;
         let (base, parts) = (system((p, &ones(p)))?, system((&derived, &ones(&derived)))?);
         let call = |(request, k): &(&str, u64)| Call {
             request: request.to_string(),
@@ -238,7 +241,7 @@ impl Entry {
         let compared = exhaustive(&pair, budget)?;
         match compared.verdict {
             // Sequencers have many states, so random runs reach deeper.
-            Verdict::NotMatched { .. } => sampled(&pair, Runs { count: 400, ..Runs::default() }, budget),
+            Verdict::NotMatched { .. } => Ok(sampled(&pair, Runs { count: 400, ..Runs::default() }, budget)?),
             _ => Ok(compared),
         }
     }

@@ -12,6 +12,7 @@ use anabranch_core::value::Value;
 use anabranch_rewriter::plan::{self, Plan};
 use anabranch_verifier::draw::hash;
 use anabranch_verifier::equivalence::check::Options;
+use anyhow::anyhow;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -30,17 +31,17 @@ pub struct Campaign {
 ///
 /// # Errors
 /// If the directory cannot be read, or has no program.
-pub fn programs(path: &Path) -> Result<Vec<PathBuf>, String> {
+pub fn programs(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = vec![path.to_owned()];
     if path.is_dir() {
-        let entries = std::fs::read_dir(path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let entries = std::fs::read_dir(path).map_err(|e| anyhow!("{}: {e}", path.display()))?;
         files = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     }
     files.retain(|file| file.extension().is_some_and(|extension| extension == "anabranch"));
     files.sort();
     match files.is_empty() {
         true => {
-            Err(format!("{} has no programs: run `cargo test -p anabranch-rewriter` first", path.display()))
+            Err(anyhow!("{} has no programs: run `cargo test -p anabranch-rewriter` first", path.display()))
         }
         false => Ok(files),
     }
@@ -55,7 +56,7 @@ impl Campaign {
         &self,
         file: &Path,
         report: &mut dyn FnMut(String),
-    ) -> Result<BTreeMap<Outcome, usize>, String> {
+    ) -> anyhow::Result<BTreeMap<Outcome, usize>> {
         let (program, plan) = read(file)?;
         let plan_text = plan::file::write(&plan);
         let seed = hash(&[Value::str(&program), Value::str(&plan_text)], 0);
@@ -86,7 +87,7 @@ impl Campaign {
 ///
 /// # Errors
 /// If either cannot be read.
-pub fn read(file: &Path) -> Result<(String, Plan), String> {
-    let text = |path: &Path| std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()));
-    Ok((text(file)?, plan::parse(&text(&file.with_extension("toml"))?).map_err(|e| e.to_string())?))
+pub fn read(file: &Path) -> anyhow::Result<(String, Plan)> {
+    let text = |path: &Path| std::fs::read_to_string(path).map_err(|e| anyhow!("{}: {e}", path.display()));
+    Ok((text(file)?, plan::parse(&text(&file.with_extension("toml"))?).map_err(|error| anyhow!("{error}"))?))
 }

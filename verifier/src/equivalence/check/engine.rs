@@ -15,11 +15,11 @@ use crate::equivalence::script::{Template, script, templates};
 use crate::equivalence::timed::{self, Faults, Profile};
 use crate::equivalence::walk::{End, Uniform};
 use crate::equivalence::{Budget, Compared, Pair, Verdict, Worlds, progress, statistical};
-use crate::explore::command::outlast_clients;
 use crate::random::Rng;
-use crate::workload::Requests;
+use crate::workload::{Call, Requests};
 use crate::world::flow::draws_apart;
-use crate::world::{Call, Scope};
+use crate::world::retries::outlast_clients;
+use crate::world::{Scope, SetupError};
 use anabranch_core::node::Layout;
 use anabranch_lang::ir::{Protocol, Relation, RelationKind, RoleId};
 use std::collections::BTreeMap;
@@ -87,7 +87,7 @@ impl<'a> Comparison<'a> {
         requests: &'a Requests,
         options: &'a Options,
         mut checked: Checked,
-    ) -> Result<Comparison<'a>, String> {
+    ) -> Result<Comparison<'a>, SetupError> {
         let (base, derived) = (&*read(0).base.protocol, &*read(0).derived.protocol);
         let role = |name: &str| request(base, name).and_then(|r| r.role).map_or(0, RoleId::index);
         let (roles, sizes) =
@@ -141,7 +141,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Runs each stage that applies, until there is a difference.
-    pub fn run(mut self) -> Result<Checked, String> {
+    pub fn run(mut self) -> Result<Checked, SetupError> {
         let table = match self.checked.named {
             _ if self.derived.is_sharded() => stages::SHARDED,
             true => stages::NAMED,
@@ -188,7 +188,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Runs cases 0, 1, … until one returns false or finds a difference, or `share` is spent. A case may move [`Comparison::until`].
-    pub fn repeat(&mut self, share: usize, case: &mut stages::Case<'_>) -> Result<(), String> {
+    pub fn repeat(&mut self, share: usize, case: &mut stages::Case<'_>) -> Result<(), SetupError> {
         let outer = (self.began, self.until);
         (self.began, self.until) = (self.checked.looked, self.checked.looked.saturating_add(share));
         let mut number = 0;
@@ -200,7 +200,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Selects the worlds for the following cases.
-    pub fn select(&mut self, size: &Size, reading: usize, crashes: bool) -> Result<(), String> {
+    pub fn select(&mut self, size: &Size, reading: usize, crashes: bool) -> Result<(), SetupError> {
         let variant = Variant { size: size.clone(), reading, crashes };
         if self.others.values().chain([&self.worlds]).map(|worlds| worlds.derived.effort().1).sum::<usize>()
             > KNOWN_STATES
@@ -219,7 +219,7 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    fn reset_worlds(&mut self, variant: Variant) -> Result<(), String> {
+    fn reset_worlds(&mut self, variant: Variant) -> Result<(), SetupError> {
         self.others.clear();
         self.worlds = new_worlds((self.read)(variant.reading), false, &variant, self.options)?;
         self.variant = variant;
@@ -227,7 +227,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Worlds like the selected ones, in which the original's `forget` rules are delayed.
-    fn late_worlds(&self) -> Result<Worlds, String> {
+    fn late_worlds(&self) -> Result<Worlds, SetupError> {
         let mut late = new_worlds((self.read)(self.variant.reading), true, &self.variant, self.options)?;
         late.mirror(self.worlds.base.system.mirrored);
         Ok(late)
@@ -298,7 +298,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares a scope exhaustively, and records it unless the original has too many states. Returns whether it was recorded.
-    pub fn search(&mut self, scope: &Scope) -> Result<bool, String> {
+    pub fn search(&mut self, scope: &Scope) -> Result<bool, SetupError> {
         let compared = self.explore(scope, true, false, self.options.seed)?;
         let fits = !compared.open[0];
         if fits {
@@ -311,7 +311,7 @@ impl<'a> Comparison<'a> {
 
     /// Like `search`, for a client that waits for all messages before each request. Without that wait, the original too
     /// may give a response that lacks a change still in flight.
-    pub fn search_quiescent(&mut self, scope: &Scope) -> Result<bool, String> {
+    pub fn search_quiescent(&mut self, scope: &Scope) -> Result<bool, SetupError> {
         let fits = self.search(&Scope { still: true, settled: true, ..scope.clone() })?;
         if self.checked.different.is_some() {
             self.checked.evidence = Evidence::AtRest;
@@ -326,7 +326,13 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares a scope as [`all_or_some`] does. Without `all`, the new protocol has only random runs.
-    pub fn explore(&mut self, scope: &Scope, all: bool, last: bool, seed: u64) -> Result<Compared, String> {
+    pub fn explore(
+        &mut self,
+        scope: &Scope,
+        all: bool,
+        last: bool,
+        seed: u64,
+    ) -> Result<Compared, SetupError> {
         let (total, states) = (self.options.budget, self.states);
         // Named requests have the whole budget.
         let (limits, budget) = match self.checked.named {
@@ -339,7 +345,7 @@ impl<'a> Comparison<'a> {
         (self.worlds.base.patience, self.worlds.derived.patience) = limits;
         let compare = |worlds: &mut Worlds, scope: &Scope, budget, last| {
             worlds.again(scope)?;
-            Ok::<_, String>((
+            Ok::<_, SetupError>((
                 all_or_some(worlds, budget, states / 3, last, seed),
                 limits_text(&worlds.base.scope),
             ))
@@ -390,7 +396,7 @@ impl<'a> Comparison<'a> {
         faults: Faults,
         redundant: &[u64],
         dice: &mut Rng,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, SetupError> {
         let (clients, may_crash) = ([calls], matches!(faults, Faults::Any | Faults::Loss));
         timed::prepare(&mut self.worlds.derived, &clients, pause, may_crash)?;
         let longest = timed::prepare(&mut self.worlds.base, &clients, pause, may_crash)?;
@@ -398,7 +404,12 @@ impl<'a> Comparison<'a> {
         self.sample(&clients, profile, dice).map(|()| true)
     }
 
-    fn sample(&mut self, clients: &[Vec<Call>], profile: Profile<'_>, dice: &mut Rng) -> Result<(), String> {
+    fn sample(
+        &mut self,
+        clients: &[Vec<Call>],
+        profile: Profile<'_>,
+        dice: &mut Rng,
+    ) -> Result<(), SetupError> {
         self.checked.add_sample(clients, statistical::single(&mut self.worlds, profile, dice)?);
         self.checked.add_worlds(&self.worlds);
         self.checked.long += 1;
@@ -406,7 +417,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares timed runs of concurrent clients.
-    pub fn race(&mut self, clients: &[Vec<Call>], warm: bool) -> Result<(), String> {
+    pub fn race(&mut self, clients: &[Vec<Call>], warm: bool) -> Result<(), SetupError> {
         let left = self.until.saturating_sub(self.checked.looked);
         let mut outcome =
             statistical::concurrent(&mut self.worlds, clients, &self.effects, warm, left, &mut self.dice)?;
@@ -427,7 +438,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Runs a long sequence in both protocols. Requests whose responses diverge are compared by the strongest method that fits.
-    pub fn lockstep(&mut self, calls: Vec<Call>, conditions: &Conditions) -> Result<bool, String> {
+    pub fn lockstep(&mut self, calls: Vec<Call>, conditions: &Conditions) -> Result<bool, SetupError> {
         let diverging = lockstep::diverging(
             &mut self.worlds,
             calls,
@@ -442,7 +453,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares requests whose responses diverged in one run, by the strongest method that fits.
-    pub fn confirm(&mut self, calls: Vec<Call>, conditions: &Conditions) -> Result<(), String> {
+    pub fn confirm(&mut self, calls: Vec<Call>, conditions: &Conditions) -> Result<(), SetupError> {
         let clients = [calls];
         // A sharded protocol is never searched.
         if self.derived.is_sharded() {
@@ -467,7 +478,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares the effects of random runs with all effects of the original. Returns false if the original is too large.
-    pub fn compare_effects(&mut self, scope: &Scope) -> Result<bool, String> {
+    pub fn compare_effects(&mut self, scope: &Scope) -> Result<bool, SetupError> {
         let budget = (self.options.budget / 10).max(5000);
         self.worlds.again(scope)?;
         self.checked.looked += FIXED;
@@ -527,7 +538,12 @@ fn patience(options: &Options) -> usize {
 }
 
 /// With `late`, the original's `forget` rules are delayed, if it has any.
-fn new_worlds(systems: &Systems, late: bool, variant: &Variant, options: &Options) -> Result<Worlds, String> {
+fn new_worlds(
+    systems: &Systems,
+    late: bool,
+    variant: &Variant,
+    options: &Options,
+) -> Result<Worlds, SetupError> {
     let [base, derived] = [systems.late.as_ref().filter(|_| late).unwrap_or(&systems.base), &systems.derived]
         .map(|system| system.clone().sized(layout(&system.protocol, &variant.size, &options.partitions)));
     Worlds::new(&Pair { base, derived, scope: Scope::default() })

@@ -5,11 +5,11 @@
 //! original to a new set of non-empty relations, and is also kept if it gets a new kind of response. The original
 //! runs once per sequence. That run only selects the sequences, which are then compared like any other script.
 
-use crate::equivalence::script::Script;
 use crate::equivalence::timed::{self, Profile};
 use crate::random::Rng;
-use crate::workload::{Request, Requests};
-use crate::world::{Call, World};
+use crate::workload::script::Script;
+use crate::workload::{Call, Request, Requests};
+use crate::world::{SetupError, World};
 use anabranch_core::data::Schema;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::RelId;
@@ -40,7 +40,7 @@ pub(super) fn lists(
     dice: &mut Rng,
     looked: &mut usize,
     until: usize,
-) -> Result<Lists, String> {
+) -> Result<Lists, SetupError> {
     let (mut requests, layout) = (requests.some(dice), base.system.layout.clone());
     let (mut states, mut answers) = (BTreeSet::from([Vec::new()]), BTreeSet::new());
     // Each variant of an enum argument counts as a separate kind of request.
@@ -132,7 +132,7 @@ fn final_state(
     calls: &[Call],
     dice: &mut Rng,
     looked: &mut usize,
-) -> Result<Option<FinalState>, String> {
+) -> Result<Option<FinalState>, SetupError> {
     let longest = timed::prepare(world, &[calls.to_vec()], 0, false)?;
     let mut run =
         timed::run(world, &Profile { seed: dice.word(), longest, ..Profile::default() }, dice, looked);

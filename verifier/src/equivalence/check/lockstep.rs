@@ -10,8 +10,9 @@
 use crate::equivalence::Worlds;
 use crate::equivalence::timed::{self, Profile};
 use crate::random::Rng;
-use crate::world::ask::without;
-use crate::world::{Call, World};
+use crate::workload::Call;
+use crate::workload::call::without;
+use crate::world::{SetupError, World};
 
 /// Requests in a sequence.
 pub(super) const LENGTH: usize = 24;
@@ -26,7 +27,7 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    pub fn prepare(&self, world: &mut World, calls: &[Call]) -> Result<Profile<'static>, String> {
+    pub fn prepare(&self, world: &mut World, calls: &[Call]) -> Result<Profile<'static>, SetupError> {
         Ok(Profile { restart: self.restart.clone(), ..Profile::quiescent(world, calls, self.pause)? })
     }
 }
@@ -38,11 +39,11 @@ pub(super) fn diverging(
     conditions: &Conditions,
     dice: &mut Rng,
     looked: &mut usize,
-) -> Result<Option<Vec<Call>>, String> {
+) -> Result<Option<Vec<Call>>, SetupError> {
     let mut responses = |world: &mut World, calls: &[Call]| {
         let profile = conditions.prepare(world, calls)?;
         let history = timed::run(world, &profile, dice, looked).history;
-        Ok::<_, String>(Vec::from_iter(history.0.into_iter().map_while(|operation| operation.told)))
+        Ok::<_, SetupError>(Vec::from_iter(history.0.into_iter().map_while(|operation| operation.told)))
     };
     for _ in 0..UNANSWERED {
         match responses(base, &calls)?.len() {
@@ -54,7 +55,7 @@ pub(super) fn diverging(
         let theirs = responses(base, calls)?;
         let ours = responses(derived, &calls[..theirs.len()])?;
         let first = (0..theirs.len()).find(|n| ours.get(*n) != theirs.get(*n));
-        Ok::<_, String>(first.map(|last| calls[..=last].to_vec()))
+        Ok::<_, SetupError>(first.map(|last| calls[..=last].to_vec()))
     };
     let Some(mut least) = prefix(&calls)? else { return Ok(None) };
     // A divergence that does not repeat was caused by a timer.

@@ -3,7 +3,7 @@
 use super::Options;
 use crate::equivalence::statistical::{Aspect, Outcome};
 use crate::equivalence::{Compared, Difference, Verdict, Worlds};
-use crate::world::Call;
+use crate::workload::Call;
 use crate::world::local::endless;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,8 +13,8 @@ use crate::engine::Row;
 use crate::equivalence::Difference;
 use crate::equivalence::settle::{Action, Aspect, Observation, Observer, Runner, State, Step};
 use crate::random::Rng;
-use crate::workload::Requests;
-use crate::world::{Call, Scope, World};
+use crate::workload::{Call, Requests};
+use crate::world::{Scope, SetupError, World};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Head, Protocol, Reconstruction, TableSource};
 use std::collections::BTreeSet;
@@ -62,7 +62,7 @@ struct Episode<'a> {
 }
 
 /// Runs one episode, and returns whether more should follow.
-pub(super) fn episode(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+pub(super) fn episode(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let Options { tables, seed, budget, asks, .. } = c.options;
     let (sources, mut rng) =
         (tables.as_deref().unwrap_or_default(), Rng::part(seed ^ 0x5e771ed, number as u64));

@@ -18,11 +18,13 @@ use crate::equivalence::scopes::{each_role, layout};
 use crate::equivalence::{Difference, progress};
 use crate::random::Rng;
 use crate::sim::{Ask, Workload};
+use crate::world::SetupError;
 use anabranch_core::node::Protocol;
 use anabranch_core::value::Value;
 use anabranch_lang::ir;
 use runs::{Pair, Response, Run, Script};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 /// The numbers of shards to try, unless the options give one. Keys that share a shard under one number can differ under
 /// the other.
@@ -48,7 +50,7 @@ pub(super) fn compare(
     rules: [&ir::Protocol; 2],
     params: &BTreeMap<String, Value>,
     options: &Options,
-) -> Result<Checked, String> {
+) -> Result<Checked, SetupError> {
     let instances = each_role(options, rules[0], rules[1], &|_| 3)?;
     let pair = |shards: u32| {
         let partitions = BTreeMap::from_iter(rules[1].roles.iter().map(|role| (role.name.clone(), shards)));
@@ -110,8 +112,8 @@ impl Test {
         }
         let asks = self.asks(&pairs[0], &workloads[0], machines::COMMANDS);
         match machines::alone(&pairs[0], &asks) {
-            Ok(commands) => self.coverage.commands = commands,
-            Err(talk) => return self.report(talk, Evidence::AllOrders),
+            ControlFlow::Continue(commands) => self.coverage.commands = commands,
+            ControlFlow::Break(talk) => return self.report(talk, Evidence::AllOrders),
         }
         let cost = || pairs.iter().map(Pair::cost).sum::<usize>();
         for concurrent in [false].into_iter().chain(self.checked.expects_concurrency.then_some(true)) {

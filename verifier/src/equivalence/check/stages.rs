@@ -9,29 +9,29 @@ use super::order::Turn;
 use super::result::FIXED;
 use super::sequences;
 use crate::equivalence::scopes::timers;
-use crate::equivalence::script::{
-    Between, Template, across, ending_with, long_script, repeated_script, respelled_script, script, templates,
-};
+use crate::equivalence::script::{Template, across, ending_with, script, templates};
 use crate::equivalence::timed::{self, Faults};
-use crate::explore::command::{dealt, have_places};
 use crate::random::Rng;
+use crate::workload::Call;
+use crate::workload::call::has_placeholder;
+use crate::workload::explicit::{dealt, have_places};
+use crate::workload::script::{Between, long_script, repeated_script, respelled_script};
 use crate::workload::text::has_text;
-use crate::world::ask::is_told;
-use crate::world::{Call, Scope};
+use crate::world::{Scope, SetupError};
 use anabranch_lang::expr::idents;
 use anabranch_lang::ir::summary::mentions;
 use anabranch_lang::ir::{RelationKind, RoleId, query};
 use std::collections::BTreeSet;
 
 /// Runs the case with a number. Returns false if the stage has no further cases.
-pub(super) type Case<'f> = dyn FnMut(&mut Comparison<'_>, usize) -> Result<bool, String> + 'f;
+pub(super) type Case<'f> = dyn FnMut(&mut Comparison<'_>, usize) -> Result<bool, SetupError> + 'f;
 
 #[derive(Clone, Copy)]
 pub(super) enum Cases {
     /// Scopes of the smallest size, which are searched until one is too large.
     Scopes(fn(&mut Comparison<'_>) -> Vec<Scope>),
     /// A [`Case`].
-    Each(fn(&mut Comparison<'_>, usize) -> Result<bool, String>),
+    Each(fn(&mut Comparison<'_>, usize) -> Result<bool, SetupError>),
 }
 
 pub(super) struct Stage {
@@ -184,7 +184,7 @@ fn unmet(c: &Comparison<'_>) -> Vec<Template> {
 }
 
 /// Timed runs of short sequences, with one to three instances of each role.
-fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
     // For each kind: instances, interpretation, whether instances are paused, and its end in sixteenths of the budget.
     const KINDS: [(u32, usize, bool, usize); 6] = [
         (2, 0, false, 2),
@@ -209,13 +209,13 @@ fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
 }
 
 /// Timed runs in the default size, for the case that searches have reached only single requests.
-fn pairs_in_time(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+fn pairs_in_time(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
     c.select(&c.sizes[0].clone(), 0, false)?;
     timed_pair(c)
 }
 
 /// A timed run of the next pair of requests, which a third one sometimes follows.
-fn timed_pair(c: &mut Comparison<'_>) -> Result<bool, String> {
+fn timed_pair(c: &mut Comparison<'_>) -> Result<bool, SetupError> {
     let (number, kinds) = (c.checked.long, c.requests.all.len());
     let (mut dice, first) = (
         Rng::part(!c.options.seed, number as u64),
@@ -230,7 +230,7 @@ fn timed_pair(c: &mut Comparison<'_>) -> Result<bool, String> {
 }
 
 /// Single requests, pairs and a few longer sequences, each in many scopes. A smaller scope replaces one that is too large.
-fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let (options, kinds, sizes) = (c.options, c.requests.all.len(), c.sizes.len());
     // The second half of the budget starts with the requests that pairs leave unanswered, and with cases that pairs
     // cannot show.
@@ -288,7 +288,7 @@ fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
 }
 
 /// Sequences that [grow](growth). Once the original is too large to search, timed runs compare them.
-fn growing(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+fn growing(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
     // An unlucky argument blocks a path, so grow sequences again while the stage's budget lasts.
     if c.scratch.sequences.is_empty() {
         let (until, pairs) =
@@ -332,18 +332,18 @@ fn repeated_reads(c: &mut Comparison<'_>) -> Vec<Scope> {
 
 /// Grown sequences with a crash that loses messages. With limited timers the original may leave a client waiting, too, so only
 /// timed runs show that a loss is never repaired.
-fn lost_messages(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn lost_messages(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let calls = c.grown.deep.iter().cycle().nth(number).cloned();
     calls.map_or(Ok(false), |calls| with_loss(c, calls))
 }
 
-fn with_loss(c: &mut Comparison<'_>, calls: Vec<Call>) -> Result<bool, String> {
+fn with_loss(c: &mut Comparison<'_>, calls: Vec<Call>) -> Result<bool, SetupError> {
     c.worlds.mirror(c.dice.percent(50));
     with_dice(c, |c, dice| c.timed(calls, 0, Faults::Loss, &[], dice))
 }
 
 /// Random sequences in [lockstep](super::lockstep), some with restarts.
-fn long_sequences(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn long_sequences(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let (size, reading) = (c.dice.pick(&c.sizes).clone(), c.dice.below(c.readings));
     c.select(&size, reading, false)?;
     let calls = long_script(c.requests, LENGTH, &c.worlds.base.system.layout, &c.roles, &mut c.dice);
@@ -370,7 +370,7 @@ fn second_client(c: &mut Comparison<'_>) -> Vec<Scope> {
     for calls in &c.grown.deep {
         for (index, call) in calls.iter().enumerate().skip(1) {
             let script = [calls[..=index].to_vec(), vec![call.clone()]];
-            if !call.args.iter().any(is_told) && !scripts.contains(&script) {
+            if !call.args.iter().any(has_placeholder) && !scripts.contains(&script) {
                 scripts.push(script);
             }
         }
@@ -380,7 +380,7 @@ fn second_client(c: &mut Comparison<'_>) -> Vec<Scope> {
 }
 
 /// The pairs of concurrent requests that the short sequences did not cover.
-fn remaining_pairs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+fn remaining_pairs(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
     let Some(template) = unmet(c).into_iter().next() else { return Ok(false) };
     let clients = with_dice(c, |c, dice| c.script(template, dice));
     c.alternate_partitions();
@@ -390,7 +390,7 @@ fn remaining_pairs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
 }
 
 /// Each request alone, with many arguments and three instances of each role. Other runs of that size cost so much that there are few.
-fn single_requests(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn single_requests(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let Some(size) = c.uniform(3) else { return Ok(false) };
     c.select(&size, 0, false)?;
     let calls =
@@ -400,7 +400,7 @@ fn single_requests(c: &mut Comparison<'_>, number: usize) -> Result<bool, String
 }
 
 /// The effects of single requests, of grown sequences and of pairs.
-fn effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     if number == 0 {
         let (kinds, mut dice) = (c.requests.all.len(), Rng::part(c.options.seed, 1));
         let mut scope =
@@ -416,7 +416,7 @@ fn effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
     next_effects(c, number)
 }
 
-fn next_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn next_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let Some(scope) = c.scratch.scopes.get(number).cloned() else { return Ok(false) };
     c.worlds.mirror(c.is_partitioned() && number % 2 == 1);
     let fits = c.compare_effects(&scope)? || number > 0;
@@ -426,7 +426,7 @@ fn next_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
 }
 
 /// Timed runs of two or three concurrent clients.
-fn races(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn races(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     if number == 0 {
         c.scratch.templates = Some(unmet(c));
     }
@@ -451,13 +451,13 @@ fn races(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
 }
 
 /// Sequences whose texts differ in case and in surrounding spaces.
-fn respelled(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
+fn respelled(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
     let calls = respelled_script(c.requests, LENGTH / 2, &c.layout(c.smallest), &c.roles, &mut c.dice);
     c.lockstep(calls, &Conditions::default())
 }
 
 /// Repeats each request until a counter has crossed a constant of the rules. All constants are crossed before any is crossed again.
-fn repeated(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn repeated(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     if number == 0 {
         c.checked.not_crossed = c.requests.integers().range(CROSSED[0]..).copied().collect();
     }
@@ -506,23 +506,23 @@ fn restarts(c: &mut Comparison<'_>) -> Vec<Scope> {
 
 /// All assignments of the named requests to clients and instances, each with the index of a size that has the instances
 /// they name.
-fn named_scripts(c: &Comparison<'_>) -> Result<Vec<(usize, Vec<Vec<Call>>)>, String> {
+fn named_scripts(c: &Comparison<'_>) -> Result<Vec<(usize, Vec<Vec<Call>>)>, SetupError> {
     let mut all = Vec::new();
     for size in (0..c.sizes.len()).filter(|size| have_places(&c.options.asks, c.base, &c.layout(*size))) {
         let scripts = dealt(&c.options.asks, c.options.clients.unwrap_or(1), c.base, &c.layout(size));
         all.extend(scripts.into_iter().map(|script| (size, script)));
     }
     match all.is_empty() {
-        true => Err(
+        true => Err(SetupError::Scope(
             "a request names an instance that does not exist\n  help: add instances with `--nodes ROLE=N`"
                 .into(),
-        ),
+        )),
         false => Ok(all),
     }
 }
 
 /// Compares each of the [`named_scripts`], for both partitions and with the usual pauses, regardless of the cost.
-fn named(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn named(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let (scripts, pauses, sides) =
         (named_scripts(c)?, c.requests.pauses(), 1 + usize::from(c.is_partitioned()));
     let Some((size, clients)) = scripts.get(number / (pauses.len() * sides)) else { return Ok(false) };
@@ -546,14 +546,14 @@ fn named(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
 }
 
 /// Selects the first size of the named requests, and returns their scripts in it.
-fn first_named(c: &mut Comparison<'_>) -> Result<Vec<Vec<Vec<Call>>>, String> {
+fn first_named(c: &mut Comparison<'_>) -> Result<Vec<Vec<Vec<Call>>>, SetupError> {
     let all = named_scripts(c)?;
     let first = all[0].0;
     c.select(&c.sizes[first].clone(), 0, false)?;
     Ok(all.into_iter().filter(|(size, _)| *size == first).map(|(_, script)| script).collect())
 }
 
-fn named_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn named_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     if number == 0 {
         let (scripts, crashes) = (first_named(c)?, BTreeSet::from([0, c.options.crashes.unwrap_or(0)]));
         c.scratch.scopes = scripts
@@ -565,7 +565,7 @@ fn named_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> 
 }
 
 /// The first script with the shorter pauses, with the other timers, and with a timer that overtakes messages.
-fn named_schedules(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
+fn named_schedules(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     if number == 0 {
         let (clients, crashes) = (first_named(c)?.remove(0), c.options.crashes.unwrap_or(0));
         let template = Template {

@@ -8,6 +8,7 @@ use anabranch_core::machine::ErasedMachine;
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::ControlFlow;
 
 /// How many requests the commands are taken from.
 pub(super) const COMMANDS: usize = 2000;
@@ -20,9 +21,9 @@ struct Command {
     shard: u32,
 }
 
-/// Applies the commands of `asks` to a single state machine, and to one for each shard. Returns the number of commands,
-/// or a description of those that show a difference.
-pub(super) fn alone(pair: &Pair, asks: &[Ask]) -> Result<usize, String> {
+/// Applies the commands of `asks` to a single state machine, and to one for each shard. Continues with the number of
+/// commands, or breaks with a description of those that show a difference.
+pub(super) fn alone(pair: &Pair, asks: &[Ask]) -> ControlFlow<String, usize> {
     let mut compared = 0;
     for machine in (0..).map_while(|number| pair.original().leaves().machine(number)) {
         let command = |(number, ask): (u64, &Ask)| {
@@ -55,9 +56,9 @@ pub(super) fn alone(pair: &Pair, asks: &[Ask]) -> Result<usize, String> {
                 "      with all commands it gives: {whole:?}\n      with those of its shard it gives: {sharded:?}"
             );
         }
-        return Err(out);
+        return ControlFlow::Break(out);
     }
-    Ok(compared)
+    ControlFlow::Continue(compared)
 }
 
 /// The first command whose output differs if each shard has its own state machine and slots, and the two outputs.

@@ -1,7 +1,9 @@
 //! Simulated runs of a sharded protocol and its original, with the responses that their clients get.
 
 use crate::sim::{Ask, Call, End, Plan, Runtime, Tester, Vary, Workload};
-use crate::world::ask::{is_told, replaced};
+use crate::workload::RequestError;
+use crate::workload::call::{has_placeholder, replaced};
+use crate::world::SetupError;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::node::{Layout, Protocol, RequestInfo, partition_of, shards};
 use anabranch_core::value::Value;
@@ -93,12 +95,12 @@ impl Pair {
         protocols: [&'static dyn Protocol; 2],
         layouts: [Layout; 2],
         params: &BTreeMap<String, Value>,
-    ) -> Result<Pair, String> {
+    ) -> Result<Pair, SetupError> {
         let tester = |side: usize| {
             let (mut params, declared) = (params.clone(), protocols[side].params());
             params.retain(|name, _| declared.iter().any(|param| param.name == name));
             let tester = Tester::new(protocols[side], layouts[side].clone(), params);
-            tester.map(Tester::for_comparison).map_err(|problems| problems.join("\n"))
+            tester.map(Tester::for_comparison).map_err(|problems| SetupError::Scope(problems.join("\n")))
         };
         let [theirs, ours] = protocols.map(|protocol| protocol.requests());
         let fits = |(a, b): (&RequestInfo, &RequestInfo)| {
@@ -107,11 +109,11 @@ impl Pair {
                 && (a.args == b.args || protocols[1].per_shard_requests().contains(&b.tag))
         };
         if theirs.len() != ours.len() || !theirs.iter().zip(&ours).all(fits) {
-            return Err(format!(
+            return Err(SetupError::Incomparable(format!(
                 "`{}` must have the requests of `{}`, in the same order",
                 protocols[1].name(),
                 protocols[0].name()
-            ));
+            )));
         }
         let requests = theirs.into_iter().zip(ours).map(<[_; 2]>::from).collect();
         Ok(Pair {
@@ -207,20 +209,20 @@ impl Pair {
     }
 
     /// The requests that a user has named.
-    pub fn named(&self, calls: &[crate::world::Call]) -> Result<Vec<Ask>, String> {
-        let ask = |call: &crate::world::Call| {
+    pub fn named(&self, calls: &[crate::workload::Call]) -> Result<Vec<Ask>, RequestError> {
+        let ask = |call: &crate::workload::Call| {
             let [info, _] = self.requests.iter().find(|both| both[0].name == call.request)?;
             let mut args = Vec::new();
             for ((_, schema), value) in info.args.iter().zip(&call.args) {
-                schema.encode(value, &mut args).ok().filter(|()| !is_told(value))?;
+                schema.encode(value, &mut args).ok().filter(|()| !has_placeholder(value))?;
             }
             let has_key = !self.is_per_shard(info.tag) && self.shard(info.tag, &args).is_some();
             has_key.then_some(Ask { tag: info.tag, args, after: None, think_us: 0 })
         };
         let why = |name| {
-            format!(
+            RequestError::Invalid(format!(
                 "`{name}` cannot be compared across shards: name only requests that have a key, with literal arguments"
-            )
+            ))
         };
         calls.iter().map(|call| ask(call).ok_or_else(|| why(&call.request))).collect()
     }
