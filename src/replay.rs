@@ -25,7 +25,11 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     let replaying = print_after_delay("still replaying: every tick is interpreted to find the rules that fired. A counterexample that `verify` has shrunk replays faster".into());
     let (outcome, mut trace) = tester.replay(&plan);
     drop(replaying);
-    trace.about.push(format!("found: {}: {}", file.property, file.says.lines().next().unwrap_or_default()));
+    trace.about.push(format!(
+        "found: {}: {}",
+        file.property,
+        file.description.lines().next().unwrap_or_default()
+    ));
     if let Some(path) = &args.diagram {
         let html = path.extension().is_some_and(|e| e == "html" || e == "htm");
         let picture = if html { diagram::html(&trace) } else { diagram::svg(&trace) };

@@ -12,16 +12,16 @@ use crate::library::checks::{usual_checks, usual_workload};
 use crate::source;
 use anabranch::core::node::{ParamInfo, Protocol};
 use anabranch_lang::ir::Protocol as Rules;
-use anabranch_verifier::equivalence::check::{self, Checked, Judgement};
+use anabranch_verifier::equivalence::comparison::{self, Checked, Judgement};
 use anabranch_verifier::equivalence::scopes::{counted, timers};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::explore::{STATE_SPACE_ADVICE, Settings};
+use anabranch_verifier::model::SetupError;
+use anabranch_verifier::model::system::rules_of;
 use anabranch_verifier::sim::campaign::{Options, Progress, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, UntriedKind};
 use anabranch_verifier::workload::{Request, parse_requests};
-use anabranch_verifier::world::SetupError;
-use anabranch_verifier::world::system::rules_of;
 use anyhow::Context;
 use exhaustive::Summary;
 use report::{bar, print_report, save, show, slow_campaign_hint, to_json};
@@ -52,7 +52,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     if let Some(base) = &args.against {
         let base = named(protocols, base)?;
         let params = params(args, &[base, protocol], BTreeMap::new())?;
-        let compare = |options: &_| check::of_compiled(base, protocol, &params, options);
+        let compare = |options: &_| comparison::of_compiled(base, protocol, &params, options);
         return against(args, rules, &compiled_rules(base)?, &Request::all(base), compare);
     }
     if args.exhaustive {
@@ -263,7 +263,7 @@ fn from_source(args: &Verify) -> Result {
             if base.name == rules.name {
                 base.name += "_base";
             }
-            let compare = |options: &_| check::of_files(&base, &rules, &items, options);
+            let compare = |options: &_| comparison::of_files(&base, &rules, &items, options);
             against(args, &rules, &base, &items.requests(&base), compare)
         }
         None if args.exhaustive => {
@@ -325,10 +325,10 @@ fn against(
     rules: &Rules,
     base: &Rules,
     requests: &[Request],
-    compare: impl FnOnce(&check::Options) -> std::result::Result<Checked, SetupError>,
+    compare: impl FnOnce(&comparison::Options) -> std::result::Result<Checked, SetupError>,
 ) -> Result {
-    let options = check::Options {
-        budget: args.max_states.unwrap_or(check::USUAL),
+    let options = comparison::Options {
+        budget: args.max_states.unwrap_or(comparison::USUAL),
         seed: args.first_seed,
         scripts: args.seeds.map(|n| n as usize),
         instances: instances(rules, args)?,
@@ -343,7 +343,7 @@ fn against(
         asks: parse_requests(base, requests, &args.ask, args.clients.unwrap_or(1) as usize).or_usage()?,
         defaults: BTreeMap::new(),
         fixed: args.param.iter().filter_map(|given| Some(given.split_once('=')?.0.trim().into())).collect(),
-        ..check::Options::default()
+        ..comparison::Options::default()
     };
     let checked = with_progress("a smaller `--max-states` finishes sooner", || compare(&options));
     let checked = checked.or_usage()?;

@@ -6,8 +6,8 @@ use anabranch_verifier::equivalence::scopes::{counted, timers};
 use anabranch_verifier::explore::{
     Bound, Exploration, Found, Outcome, Report, Searched, Searches, Settings, Verdict, WiderScope,
 };
-use anabranch_verifier::world::flow::observes_generated_ids;
-use anabranch_verifier::world::retries::resends;
+use anabranch_verifier::model::flow::observes_generated_ids;
+use anabranch_verifier::model::retries::resends;
 use serde_json::json;
 
 /// What the user is shown of a model-checking session.

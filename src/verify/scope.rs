@@ -8,7 +8,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, parse_param};
 use anabranch_lang::ir::{Protocol as Rules, RoleId};
 use anabranch_verifier::equivalence::scopes::timers;
-use anabranch_verifier::world::system::rules_of;
+use anabranch_verifier::model::system::rules_of;
 use std::collections::BTreeMap;
 
 /// The layout, the params, and the [speculation settings](Shape::deployed) of the deployment file, if it has any.

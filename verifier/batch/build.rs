@@ -123,7 +123,7 @@ fn activity(seed: u64, text: &str) -> usize {
     let (mut had, mut lost, mut rest) = (BTreeSet::new(), BTreeSet::new(), 0);
     for round in 0..3 {
         let mut before = Facts::new();
-        let inputs = Inputs::Drawn(Rng::new(seed * 100 + round), 25);
+        let inputs = Inputs::Random(Rng::new(seed * 100 + round), 25);
         run(&program, inputs, None, &mut |_, outcome, resting| {
             had.extend(outcome.facts.keys().copied());
             let gone = |rel: &RelId, rows: &BTreeSet<Row>| {

@@ -91,9 +91,9 @@ impl RoleShapes {
         // A message routed to all partitions appears once for each partition.
         let mut taken: BTreeMap<Sent, Vec<u32>> = BTreeMap::new();
         for to in &out.dirty {
-            let seat = layout.seat(NodeIndex(to.0)).expect("only nodes are sent to");
+            let position = layout.position(NodeIndex(to.0)).expect("only nodes are sent to");
             for (rel, row) in self.messages(&out.batches[to.0 as usize].bytes) {
-                taken.entry(Sent { rel, to: seat.instance, row }).or_default().push(seat.partition);
+                taken.entry(Sent { rel, to: position.instance, row }).or_default().push(position.partition);
             }
         }
         for (sent, mut partitions) in taken {
@@ -150,7 +150,7 @@ impl RoleShapes {
 impl Compiled {
     /// Creates a node with empty state. `protocol` must be the source that `descriptor` was compiled from.
     pub fn new(protocol: Arc<Protocol>, descriptor: &'static dyn node::Protocol, setup: &Setup) -> Compiled {
-        let shapes = RoleShapes::new(&protocol, descriptor, setup.seat.role);
+        let shapes = RoleShapes::new(&protocol, descriptor, setup.position.role);
         let setup = setup.clone();
         let mut node = fresh(descriptor, &setup);
         // Views have no rows until `begin` is called.
@@ -243,7 +243,8 @@ impl Engine for Compiled {
     }
 
     fn hidden(&self) -> Option<Vec<Value>> {
-        let mut own = self.protocol.machines.iter().filter(|m| m.role.0 == u32::from(self.setup.seat.role));
+        let mut own =
+            self.protocol.machines.iter().filter(|m| m.role.0 == u32::from(self.setup.position.role));
         match own.next() {
             None => Some(Vec::new()),
             Some(first) if first.durable && own.all(|m| m.durable) => {

@@ -221,12 +221,12 @@ pub fn difference(
 }
 
 /// Checks that each derived message is sent, with at most as many copies as it has derivations.
-fn sent(ways: &BTreeMap<Sent, u32>, found: &BTreeMap<Sent, u32>) -> Option<String> {
+fn sent(derivations: &BTreeMap<Sent, u32>, found: &BTreeMap<Sent, u32>) -> Option<String> {
     let permitted =
-        |m: &Sent, copies: u32| ways.get(m).is_some_and(|n| copies <= *n || *n == MAX_DERIVATIONS);
-    let missing = ways.keys().any(|m| !found.contains_key(m));
+        |m: &Sent, copies: u32| derivations.get(m).is_some_and(|n| copies <= *n || *n == MAX_DERIVATIONS);
+    let missing = derivations.keys().any(|m| !found.contains_key(m));
     let wrong = missing || found.iter().any(|(m, copies)| !permitted(m, *copies));
-    wrong.then(|| format!("sent: expected (with derivation counts) {ways:?}, found {found:?}"))
+    wrong.then(|| format!("sent: expected (with derivation counts) {derivations:?}, found {found:?}"))
 }
 
 fn parts<X: PartialEq + std::fmt::Debug>(what: &str, expected: &X, found: &X) -> Option<String> {

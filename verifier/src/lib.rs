@@ -42,8 +42,6 @@ pub mod check;
 #[doc(hidden)]
 pub mod compiled;
 pub mod diagram;
-#[doc(hidden)]
-pub mod draw;
 mod durations;
 #[doc(hidden)]
 pub mod engine;
@@ -57,14 +55,16 @@ pub mod history;
 pub mod interp;
 mod machines;
 #[doc(hidden)]
+pub mod model;
+#[doc(hidden)]
 pub mod property;
 pub mod random;
 #[doc(hidden)]
 pub mod routing;
 pub mod sim;
+#[doc(hidden)]
+pub mod tick_values;
 pub mod trace;
 pub mod validation;
 #[doc(hidden)]
 pub mod workload;
-#[doc(hidden)]
-pub mod world;

@@ -11,9 +11,9 @@ impl Rng {
     }
     /// Creates the generator for the independent stream `n` of `seed`.
     pub fn part(seed: u64, n: u64) -> Rng {
-        let mut dice = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ n.wrapping_mul(0xd1b5_4a32_d192_ed03));
-        dice.word();
-        dice
+        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ n.wrapping_mul(0xd1b5_4a32_d192_ed03));
+        rng.word();
+        rng
     }
     /// 64 random bits.
     pub fn word(&mut self) -> u64 {

@@ -9,7 +9,7 @@ use anabranch_lang::ir::{Expr, Protocol, RelId, Routing};
 
 /// The partitions that receive a row, in ascending order. A request's row starts with its `Req`.
 ///
-/// The lowest `parting` bits of a route are ignored. Pass 0 for compiled nodes, which also compute partitions.
+/// The lowest `ignored_route_bits` bits of a route are ignored. Pass 0 for compiled nodes, which also compute partitions.
 ///
 /// # Panics
 /// If the relation belongs to no role, or the row does not fit its columns.
@@ -19,7 +19,7 @@ pub fn partitions(
     layout: &std::sync::Arc<Layout>,
     rel: RelId,
     row: &[Value],
-    parting: u32,
+    ignored_route_bits: u32,
 ) -> Vec<u32> {
     let relation = protocol.relation(rel);
     let role = relation.role.expect("messages and tables belong to a role");
@@ -29,7 +29,7 @@ pub fn partitions(
         Some(Routing::All) => return (0..count).collect(),
         // A routing expression that fails, as on an arithmetic error, routes by 0.
         Some(Routing::By(e)) => value(protocol, leaves, layout, rel, e, row)
-            .map_or(0, |value| u64::from(value.route() >> parting)),
+            .map_or(0, |value| u64::from(value.route() >> ignored_route_bits)),
         Some(Routing::To(e)) => match value(protocol, leaves, layout, rel, e, row) {
             None => 0,
             Some(Value::Int(n)) => u64::try_from(n).unwrap_or_else(|_| panic!("a partition's number is {n}")),
@@ -58,16 +58,16 @@ pub fn receivers(
     rel: RelId,
     row: &[Value],
     instance: u32,
-    parting: u32,
+    ignored_route_bits: u32,
 ) -> Vec<NodeIndex> {
     let role = protocol.relation(rel).role.expect("messages belong to a role");
     if instance >= layout.roles[role.index()].instances {
         return Vec::new();
     }
-    let seat = |partition| NodePosition { role: role.0 as u16, instance, partition };
-    partitions(protocol, leaves, layout, rel, row, parting)
+    let position = |partition| NodePosition { role: role.0 as u16, instance, partition };
+    partitions(protocol, leaves, layout, rel, row, ignored_route_bits)
         .into_iter()
-        .map(|p| layout.index(seat(p)))
+        .map(|p| layout.index(position(p)))
         .collect()
 }
 
@@ -87,19 +87,19 @@ fn value(
     let fits = |name: &String| of(name).unwrap_or_else(|| panic!("`{name}` is no column of {row:?}"));
     let values: Vec<Value> = e.vars.iter().map(fits).collect();
     // A routing expression reads only the row's columns, so any environment will do.
-    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
-    let env = Env { layout: layout.clone(), seat, params: Default::default() };
+    let position = NodePosition { role: 0, instance: 0, partition: 0 };
+    let env = Env { layout: layout.clone(), position, params: Default::default() };
     leaves.eval(e.leaf.0, &values, &env)
 }
 
 /// The name of a node, or of a client; clients are numbered after the nodes.
 pub(crate) fn place_name(roles: &[&str], layout: &anabranch_core::node::Layout, place: u32) -> String {
-    match layout.seat(anabranch_core::node::NodeIndex(place)) {
-        Some(seat) => {
-            let name = format!("{}.{}", roles[usize::from(seat.role)], seat.instance);
-            match layout.roles[usize::from(seat.role)].partitions {
+    match layout.position(anabranch_core::node::NodeIndex(place)) {
+        Some(position) => {
+            let name = format!("{}.{}", roles[usize::from(position.role)], position.instance);
+            match layout.roles[usize::from(position.role)].partitions {
                 1 => name,
-                _ => format!("{name}.{}", seat.partition),
+                _ => format!("{name}.{}", position.partition),
             }
         }
         None => format!("client.{}", place - layout.nodes()),

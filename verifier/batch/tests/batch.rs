@@ -15,7 +15,7 @@ fn compiled_programs_match_the_interpreter() {
             };
             let ran = run(
                 &program,
-                Inputs::Drawn(Rng::new(seed * 100 + round), 25),
+                Inputs::Random(Rng::new(seed * 100 + round), 25),
                 Some(&maker),
                 &mut |_, _, _| {},
             );

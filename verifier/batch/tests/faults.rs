@@ -36,7 +36,7 @@ fn faults_in_generated_code_are_noticed() {
         let differs = |fault: Option<u32>| {
             (0..ROUNDS).find_map(|round| {
                 anabranch_batch::choose(fault);
-                let inputs = Inputs::Drawn(Rng::new(seed * 100 + round), 25);
+                let inputs = Inputs::Random(Rng::new(seed * 100 + round), 25);
                 let ran = caught(|| run(&program, inputs, Some(&maker), &mut |_, _, _| {}));
                 ran.unwrap_or_else(|panic| Ran { difference: Some(panic.0), ..Ran::default() }).difference
             })

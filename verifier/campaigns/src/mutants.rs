@@ -9,9 +9,9 @@ use anabranch_core::value::Value;
 use anabranch_lang::driver::settle;
 use anabranch_lang::ir::*;
 use anabranch_lang::print::rule_text;
-use anabranch_verifier::equivalence::check::{Checked, Options, of_sources};
+use anabranch_verifier::equivalence::comparison::{Checked, Options, of_sources};
 use anabranch_verifier::eval::Items;
-use anabranch_verifier::world::SetupError;
+use anabranch_verifier::model::SetupError;
 use anyhow::anyhow;
 use proc_macro2::{Literal as Number, TokenStream, TokenTree};
 use std::collections::BTreeMap;
@@ -36,11 +36,11 @@ const CHANGES: &[Change] = &[swap_head, swap_atom, drop_literal, turn_condition,
 
 /// Injects a random bug into the rule at index `place`. Retries if the checks reject the mutant, and returns `None` if
 /// no mutation applies.
-pub fn mutate(protocol: &Protocol, place: usize, dice: &mut Rng) -> Option<Mutant> {
+pub fn mutate(protocol: &Protocol, place: usize, rng: &mut Rng) -> Option<Mutant> {
     let rule = rule_text(protocol, &protocol.rules[place]);
     for _ in 0..200 {
         let mut changed = protocol.clone();
-        let what = match dice.below(CHANGES.len() + 2) {
+        let what = match rng.below(CHANGES.len() + 2) {
             0 => {
                 changed.rules.remove(place);
                 for relation in &mut changed.relations {
@@ -52,8 +52,8 @@ pub fn mutate(protocol: &Protocol, place: usize, dice: &mut Rng) -> Option<Mutan
                 }
                 Some("dropped")
             }
-            1 => reroute(&mut changed, place, dice),
-            n => CHANGES[n - 2](protocol, &mut changed.rules[place], dice),
+            1 => reroute(&mut changed, place, rng),
+            n => CHANGES[n - 2](protocol, &mut changed.rules[place], rng),
         };
         let Some(what) = what else { continue };
         if changed == *protocol {
@@ -81,13 +81,13 @@ pub fn mutate(protocol: &Protocol, place: usize, dice: &mut Rng) -> Option<Mutan
 }
 
 /// Picks two indices that have the same type and different contents.
-fn two(types: &[&Tokens], differ: &dyn Fn(usize, usize) -> bool, dice: &mut Rng) -> Option<(usize, usize)> {
+fn two(types: &[&Tokens], differ: &dyn Fn(usize, usize) -> bool, rng: &mut Rng) -> Option<(usize, usize)> {
     let all = (0..types.len()).flat_map(|a| (a + 1..types.len()).map(move |b| (a, b)));
     let fit: Vec<(usize, usize)> = all.filter(|(a, b)| types[*a] == types[*b] && differ(*a, *b)).collect();
-    (!fit.is_empty()).then(|| *dice.pick(&fit))
+    (!fit.is_empty()).then(|| *rng.pick(&fit))
 }
 
-fn swap_head(p: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
+fn swap_head(p: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
     let columns: Vec<&Tokens> = match &rule.head {
         Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Send { rel, .. } => {
             p.relation(*rel).columns.iter().map(|c| &c.ty).collect()
@@ -105,35 +105,35 @@ fn swap_head(p: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static s
     else {
         return None;
     };
-    let (a, b) = two(&columns, &|a, b| args[a].tokens != args[b].tokens, dice)?;
+    let (a, b) = two(&columns, &|a, b| args[a].tokens != args[b].tokens, rng)?;
     args.swap(a, b);
     Some("columns of the head swapped")
 }
 
-fn swap_atom(p: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
+fn swap_atom(p: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
     let mut atoms: Vec<&mut Atom> =
         rule.body.iter_mut().filter_map(|l| if let Literal::Atom(a) = l { Some(a) } else { None }).collect();
-    let place = dice.below(atoms.len().max(1));
+    let place = rng.below(atoms.len().max(1));
     let atom = atoms.get_mut(place)?;
     let columns: Vec<&Tokens> = p.relation(atom.rel).columns.iter().map(|c| &c.ty).collect();
-    let (a, b) = two(&columns, &|a, b| atom.args[a] != atom.args[b], dice)?;
+    let (a, b) = two(&columns, &|a, b| atom.args[a] != atom.args[b], rng)?;
     atom.args.swap(a, b);
     Some("columns of an atom swapped")
 }
 
-fn drop_literal(_: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
+fn drop_literal(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
     let own = rule.on.map_or(0, |(_, n)| n);
     if rule.body.len() <= own {
         return None;
     }
-    rule.body.remove(dice.within(own, rule.body.len() - 1));
+    rule.body.remove(rng.within(own, rule.body.len() - 1));
     Some("a part of the body dropped")
 }
 
-fn turn_condition(_: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
+fn turn_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
     let own = rule.on.map_or(0, |(_, n)| n);
     let mut all: Vec<&mut Literal> = rule.body.iter_mut().skip(own).collect();
-    let place = dice.below(all.len().max(1));
+    let place = rng.below(all.len().max(1));
     match all.get_mut(place)? {
         Literal::If(e) => {
             let tokens = &e.tokens.0;
@@ -196,7 +196,7 @@ fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static st
 }
 
 /// Routes a relation that the rule reads or sends by another column.
-fn reroute(p: &mut Protocol, place: usize, dice: &mut Rng) -> Option<&'static str> {
+fn reroute(p: &mut Protocol, place: usize, rng: &mut Rng) -> Option<&'static str> {
     let rule = &p.rules[place];
     let atoms = rule.body.iter().filter_map(|l| if let Literal::Atom(a) = l { Some(a.rel) } else { None });
     let mut near: Vec<RelId> = atoms.collect();
@@ -204,9 +204,9 @@ fn reroute(p: &mut Protocol, place: usize, dice: &mut Rng) -> Option<&'static st
         near.push(*rel);
     }
     near.retain(|rel| matches!(p.relation(*rel).routing, Some(Routing::By(_))));
-    let rel = *near.get(dice.below(near.len().max(1)))?;
+    let rel = *near.get(rng.below(near.len().max(1)))?;
     let relation = &mut p.relations[rel.index()];
-    let column = dice.pick(&relation.columns).name.clone();
+    let column = rng.pick(&relation.columns).name.clone();
     let Some(Routing::By(e)) = &mut relation.routing else { return None };
     let name = quote::format_ident!("{column}");
     (e.tokens, e.vars, e.var) = (Tokens(quote::quote!(#name)), vec![column.clone()], Some(column));
@@ -241,7 +241,7 @@ impl Scaled {
             let mut found = anabranch_lang::parse_file(text).into_iter().filter_map(|f| f.outcome.protocol);
             (found.find(|p| p.name == name).expect("a protocol"), Items::of_file(text))
         };
-        let said = |text: &str, key: &str| {
+        let value_of = |text: &str, key: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(key)?.trim().strip_prefix('='));
             line.expect("a plan says it").trim().trim_matches('"').to_string()
         };
@@ -249,8 +249,8 @@ impl Scaled {
         // A protocol that assumes that keys may fail independently differs from its original even without a bug.
         let assumes = |text: &str| text.contains("\nassume") || text.contains("rewrite = \"shard\"");
         let scaled = plans.filter(|(_, text)| !assumes(text)).map(|(_, text)| {
-            let (base, items) = protocol(&said(text, "protocol"));
-            Scaled { base, items, derived: protocol(&said(text, "name")).0 }
+            let (base, items) = protocol(&value_of(text, "protocol"));
+            Scaled { base, items, derived: protocol(&value_of(text, "name")).0 }
         });
         scaled.collect()
     }
@@ -277,7 +277,7 @@ impl Scaled {
     pub fn order(all: &[Scaled]) -> Vec<(usize, usize)> {
         let mut places: Vec<(u64, usize, usize)> = Vec::new();
         for (i, scaled) in all.iter().enumerate() {
-            places.extend((0..scaled.derived.rules.len()).map(|rule| (scaled.drawn(rule), i, rule)));
+            places.extend((0..scaled.derived.rules.len()).map(|rule| (scaled.seed_of(rule), i, rule)));
         }
         places.sort_unstable();
         places.into_iter().map(|(_, scaled, rule)| (scaled, rule)).collect()
@@ -285,23 +285,23 @@ impl Scaled {
 
     /// Returns the mutant for a rule, if any mutation applies.
     pub fn mutant(&self, rule: usize) -> Option<Mutant> {
-        mutate(&self.derived, rule, &mut Rng::new(self.drawn(rule)))
+        mutate(&self.derived, rule, &mut Rng::new(self.seed_of(rule)))
     }
 
     /// The RNG seed for a rule, hashed from its text.
-    fn drawn(&self, rule: usize) -> u64 {
+    fn seed_of(&self, rule: usize) -> u64 {
         let rule = &self.derived.rules[rule];
         let role = &self.derived.role(rule.role).name;
         let text = format!("{} {role} {}", self.derived.name, rule_text(&self.derived, rule));
-        anabranch_verifier::draw::hash(&[Value::str(&text)], MUTATION_SEED)
+        anabranch_verifier::tick_values::hash(&[Value::str(&text)], MUTATION_SEED)
     }
 
     /// Compares `derived`, instead of the scaled protocol, with the original.
     ///
     /// # Errors
     /// As [`of_sources`].
-    pub fn compare(&self, derived: &Protocol, wanted: &Options) -> Result<Checked, SetupError> {
-        of_sources(&self.base, derived, &self.items, wanted)
+    pub fn compare(&self, derived: &Protocol, options: &Options) -> Result<Checked, SetupError> {
+        of_sources(&self.base, derived, &self.items, options)
     }
 }
 
@@ -325,8 +325,8 @@ pub fn justified() -> BTreeMap<String, String> {
     out
 }
 
-fn all_files(folder: &Path, out: &mut Vec<PathBuf>) {
-    let entries = std::fs::read_dir(folder).expect("a folder").map(|e| e.expect("an entry").path());
+fn all_files(directory: &Path, out: &mut Vec<PathBuf>) {
+    let entries = std::fs::read_dir(directory).expect("a folder").map(|e| e.expect("an entry").path());
     // Skip the protocols that belong to tests.
     let mut entries: Vec<PathBuf> = entries.filter(|path| !path.ends_with("tests")).collect();
     entries.sort();

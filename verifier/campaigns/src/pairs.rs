@@ -3,8 +3,8 @@
 
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::Pair;
+use anabranch_verifier::model::{Scope, SetupError, System};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, SetupError, System};
 
 /// A pair of programs and the expected verdict.
 #[derive(Clone, Copy, Debug)]

@@ -155,8 +155,8 @@ fn the_verifier_calculates_as_compiled_rules_do() {
     let items = Items::of_file("");
     Closed::require_exact(&rules, &items).expect("every operation is built in");
     let source = Closed::with_symbols(&rules, &items, 0);
-    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
-    let env = Env { layout: Layout::of(&[1]).into(), seat, params: BTreeMap::new() };
+    let position = NodePosition { role: 0, instance: 0, partition: 0 };
+    let env = Env { layout: Layout::of(&[1]).into(), position, params: BTreeMap::new() };
     let mut rng = Rng::new(81);
     let (mut values, mut errors, mut differences) = (0, 0, BTreeMap::new());
     assert_eq!(rules.rules.len(), 20, "two rules for each integer type");

@@ -11,13 +11,13 @@ mod tally;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::value::Value;
 use anabranch_verifier::explore::search::search;
+use anabranch_verifier::model::{Scope, System, World};
 use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, must_pass};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::file::{Counterexample, rerun};
 use anabranch_verifier::sim::shrink::shrink;
 use anabranch_verifier::sim::{CheckMaker, End, Faults, Kind, RunEnd, Runtime, Shape, Tester, Workload};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, System, World};
 use std::sync::Arc;
 
 /// A protocol with its layout, checks and faults.

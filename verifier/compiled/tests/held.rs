@@ -6,11 +6,11 @@
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::{Budget, Pair, exhaustive};
+use anabranch_verifier::model::{Scope, System};
 use anabranch_verifier::sim::campaign::{Options, campaign};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, System};
 
 /// A `get` sees every `set` that was acknowledged before it.
 const WHOLE: &str = "protocol p; role c;

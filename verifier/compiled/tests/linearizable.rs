@@ -314,13 +314,13 @@ fn of_five(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
 
 /// Generates store commands, and occasionally a request to add or remove up to two members of each role.
 fn commands_and_members(tester: &Tester) -> Workload {
-    let (commands, seats) = (commands_and_reads(), tester.layout.roles[1].instances as usize);
-    let some = move |role: u16, dice: &mut Rng| {
-        Value::List((0..dice.below(3)).map(|_| Value::Addr(role, dice.below(seats) as u32)).collect())
+    let (commands, slots) = (commands_and_reads(), tester.layout.roles[1].instances as usize);
+    let some = move |role: u16, rng: &mut Rng| {
+        Value::List((0..rng.below(3)).map(|_| Value::Addr(role, rng.below(slots) as u32)).collect())
     };
-    let generator = move |dice: &mut Rng, number: u32| match dice.below(12) {
-        0 => ("membership".to_string(), vec![some(1, dice), some(2, dice), Value::Bool(dice.below(2) == 0)]),
-        _ => commands(dice, number),
+    let generator = move |rng: &mut Rng, number: u32| match rng.below(12) {
+        0 => ("membership".to_string(), vec![some(1, rng), some(2, rng), Value::Bool(rng.below(2) == 0)]),
+        _ => commands(rng, number),
     };
     Workload::of(tester.protocol, tester.layout.clone(), Arc::new(generator))
 }
@@ -361,9 +361,9 @@ fn the_scaled_protocol_changes_members_under_all_faults() {
 fn an_acceptor_needs_all_its_partitions() {
     let tester = scaled(&[1, 3, 3], &[]).unwrap();
     let (commands, leaving) = (commands(), Value::List([Value::Addr(1, 2)].into()));
-    let generator = move |dice: &mut Rng, number: u32| match number {
+    let generator = move |rng: &mut Rng, number: u32| match number {
         0 => ("membership".to_string(), vec![leaving.clone(), Value::List([].into()), Value::Bool(false)]),
-        _ => commands(dice, number),
+        _ => commands(rng, number),
     };
     let workload = Workload::of(tester.protocol, tester.layout.clone(), Arc::new(generator));
     let shape = Shape { clients: 1, requests: 2, faults: Faults::none(), ..Shape::default() };
@@ -431,7 +431,7 @@ fn a_replica_drops_a_growing_backlog_that_others_have_executed() {
     let layout = Arc::new(Layout::of(&[1, 1, 2]));
     let params =
         [("keep_bytes", 10), ("at_once", 1)].map(|(name, n)| (name.to_string(), Value::Int(n))).into();
-    let setup = Setup { params, ..Setup::first(layout.clone(), layout.seat(NodeIndex(2)).unwrap()) };
+    let setup = Setup { params, ..Setup::first(layout.clone(), layout.position(NodeIndex(2)).unwrap()) };
     let mut replica = Compiled::new(ir.clone(), shipped, &setup);
     let mut slots_after = |arrived: Facts, fired: Facts| {
         let args = TickArgs { now_ms: 0, seed: 0 };

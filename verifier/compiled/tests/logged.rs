@@ -6,11 +6,11 @@
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::{Budget, Pair, exhaustive};
+use anabranch_verifier::model::{Scope, System};
 use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::{Check, Faults, RunEnd, Shape, Tester, Workload};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, System};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -3,11 +3,11 @@
 use anabranch_core::node::{Layout, NodePosition, Protocol, Setup};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
-use anabranch_verifier::equivalence::check::{self, Judgement, of_compiled};
+use anabranch_verifier::equivalence::comparison::{self, Judgement, of_compiled};
+use anabranch_verifier::model::System;
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::{Ask, Faults, Kind, Runtime, Shape, Tester, Workload};
-use anabranch_verifier::world::System;
 use std::sync::Arc;
 
 fn shape(faults: Faults) -> Shape {
@@ -789,7 +789,7 @@ fn a_comparison_tries_the_numbers_of_both_and_needs_more_than_refusals() {
     use Judgement::{Different, Matched, Vacuous};
     for (code, judgement) in [(0, Matched), (1, Different), (2, Different), (10, Vacuous)] {
         let params = [("code".to_string(), anabranch_core::value::Value::Int(code))].into();
-        let wanted = check::Options { budget: 100_000, ..check::Options::default() };
+        let wanted = comparison::Options { budget: 100_000, ..comparison::Options::default() };
         let checked =
             of_compiled(door::door::protocol(), door::edited::protocol(), &params, &wanted).unwrap();
         assert_eq!(checked.judgement(), judgement, "{code}: {checked}");

@@ -4,7 +4,7 @@ use anabranch_core::data::Bytes;
 use anabranch_core::machine::Machine;
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_core::value::Value;
-use anabranch_verifier::equivalence::check::{Checked, Judgement, Options, of_compiled};
+use anabranch_verifier::equivalence::comparison::{Checked, Judgement, Options, of_compiled};
 use anabranch_verifier::sim::campaign::{self, must_pass};
 use anabranch_verifier::sim::kv::{Linearizable, Store, commands_and_reads};
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester, Workload};

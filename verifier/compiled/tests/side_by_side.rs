@@ -360,8 +360,8 @@ fn errors_in_intermediate_states_are_no_violation() {
 #[test]
 fn an_alarm_is_seen_without_tracing() {
     use anabranch_core::node::{NodePosition, Outbox, Setup, TickArgs};
-    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
-    let mut node = mixes::halfway::protocol().node(Setup::first(Arc::new(Layout::of(&[1])), seat));
+    let position = NodePosition { role: 0, instance: 0, partition: 0 };
+    let mut node = mixes::halfway::protocol().node(Setup::first(Arc::new(Layout::of(&[1])), position));
     node.tick(&TickArgs { now_ms: 0, seed: 0 }, &mut Outbox::default()).expect("nothing breaks");
     assert_eq!(node.rows("alarm").map(|rows| rows.len()), Some(1));
 }

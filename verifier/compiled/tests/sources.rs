@@ -5,14 +5,14 @@ use anabranch_campaigns::mutants::{Scaled, justified};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
-use anabranch_verifier::equivalence::check::{Judgement, Options, USUAL, of_sources};
+use anabranch_verifier::equivalence::comparison::{Judgement, Options, USUAL, of_sources};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::workload::{Call, response_part};
 use std::path::{Path, PathBuf};
 
-fn files(folder: &Path, out: &mut Vec<PathBuf>) {
+fn files(directory: &Path, out: &mut Vec<PathBuf>) {
     let mut entries: Vec<PathBuf> =
-        std::fs::read_dir(folder).expect("a folder").map(|e| e.expect("an entry").path()).collect();
+        std::fs::read_dir(directory).expect("a folder").map(|e| e.expect("an entry").path()).collect();
     entries.sort();
     for path in entries {
         match path.is_dir() {
@@ -50,8 +50,8 @@ fn every_protocol_runs_from_its_source() {
     for (protocol, items) in all.into_iter().filter(|(p, _)| is_original(p)) {
         let began = std::time::Instant::now();
         let budget = if protocol.rules.len() > 50 { 60_000 } else { 20_000 };
-        let wanted = Options { budget, ..Options::default() };
-        let checked = of_sources(&protocol, &protocol, &items, &wanted);
+        let options = Options { budget, ..Options::default() };
+        let checked = of_sources(&protocol, &protocol, &items, &options);
         let seconds = began.elapsed().as_secs_f64();
         match checked {
             Ok(checked) => {
@@ -79,8 +79,8 @@ fn injected_bugs_are_found() {
     let small = small.filter(|(scaled, _)| scaled.derived.rules.len() < 25);
     let (mut found, mut missed) = (0, Vec::new());
     for (scaled, mutant) in small.filter_map(|(scaled, rule)| Some((scaled, scaled.mutant(rule)?))).take(6) {
-        let wanted = Options { budget: 60_000, ..Options::default() };
-        let checked = scaled.compare(&mutant.protocol, &wanted).expect("a comparison");
+        let options = Options { budget: 60_000, ..Options::default() };
+        let checked = scaled.compare(&mutant.protocol, &options).expect("a comparison");
         match checked.judgement() {
             Judgement::Different => found += 1,
             _ if argued.contains_key(&mutant.what) => {}
@@ -102,7 +102,10 @@ fn a_stale_read_is_found_in_turns() {
     let checked =
         scaled.compare(&wrong, &Options { budget: USUAL, ..Options::default() }).expect("a comparison");
     assert!(
-        checked.different.as_ref().is_some_and(|found| found.talk.contains("answers:           asked(")),
+        checked
+            .different
+            .as_ref()
+            .is_some_and(|found| found.client_view.contains("answers:           asked(")),
         "{checked}"
     );
 }
@@ -177,8 +180,8 @@ fn ids_are_tried_at_both_partitions() {
     for partition in 0..2 {
         let wrong =
             parse(&text.replace("to gate routed by token", &format!("to gate routed to {partition}")));
-        let wanted = Options { asks: asks.clone(), ..Options::default() };
-        let checked = of_sources(&parse(text), &wrong, &Items::default(), &wanted).expect("it runs");
+        let options = Options { asks: asks.clone(), ..Options::default() };
+        let checked = of_sources(&parse(text), &wrong, &Items::default(), &options).expect("it runs");
         assert_eq!(checked.judgement(), Judgement::Different, "{partition}: {checked}");
     }
 }
@@ -195,10 +198,10 @@ const IMPATIENT: &str = "protocol p; role s; request put() -> (n: u64) at s; mes
 #[test]
 fn a_timer_overtakes_a_message_in_a_named_list() {
     let parse = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a protocol");
-    let wanted =
+    let options =
         Options { asks: vec![Call { request: "put".into(), at: 0, args: Vec::new() }], ..Options::default() };
     let wrong = parse(&IMPATIENT.replace("req, 2", "req, 3"));
-    let checked = of_sources(&parse(IMPATIENT), &wrong, &Items::default(), &wanted).expect("it runs");
+    let checked = of_sources(&parse(IMPATIENT), &wrong, &Items::default(), &options).expect("it runs");
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
 }
 
@@ -206,8 +209,9 @@ fn a_timer_overtakes_a_message_in_a_named_list() {
 fn untested_concurrent_pairs_are_reported() {
     let protocol = anabranch_lang::parse_str(IMPATIENT).protocol.expect("a protocol");
     for scripts in [Some(1), None] {
-        let wanted = Options { scripts, budget: 5_000, ..Options::default() };
-        let said = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs").to_string();
+        let options = Options { scripts, budget: 5_000, ..Options::default() };
+        let said =
+            of_sources(&protocol, &protocol, &Items::default(), &options).expect("it runs").to_string();
         assert_eq!(
             said.contains("never sent concurrently by two clients: put with put"),
             scripts.is_some(),
@@ -257,12 +261,12 @@ fn repeats_timers_and_pauses_tell_protocols_apart() {
             parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
         };
         let asks = asks.iter().map(|&name| Call { request: name.into(), at: 0, args: Vec::new() }).collect();
-        let wanted = Options { asks, repeats, budget: 100_000, ..Options::default() };
+        let options = Options { asks, repeats, budget: 100_000, ..Options::default() };
         for (other, judgement) in
             [(rules, Judgement::Matched), (&rules.replace(from, to), Judgement::Different)]
         {
             let checked =
-                of_sources(&parse(rules), &parse(other), &Items::default(), &wanted).expect("it runs");
+                of_sources(&parse(rules), &parse(other), &Items::default(), &options).expect("it runs");
             assert_eq!(checked.judgement(), judgement, "{to}: {checked}");
         }
     }
@@ -274,8 +278,8 @@ fn panicking_expressions_are_reported() {
     let text = "protocol p; role s; request put(a: u64) -> (b: u64) at s;
         at s { reply put(r, a.checked_sub(1).unwrap()) <~ put(r, a), if a == 0; }";
     let protocol = anabranch_lang::parse_str(text).protocol.expect("a protocol");
-    let wanted = Options { budget: 5_000, ..Options::default() };
-    let checked = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs");
+    let options = Options { budget: 5_000, ..Options::default() };
+    let checked = of_sources(&protocol, &protocol, &Items::default(), &options).expect("it runs");
     assert!(matches!(&checked.panics[..], [text] if text.contains("checked_sub")), "{checked}");
 }
 
@@ -298,14 +302,14 @@ fn a_request_that_sets_off_many_messages_is_compared_within_bounds() {
         let parsed = anabranch_lang::parse_str(&text);
         parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
     };
-    let wanted = Options { budget: 50_000, ..Options::default() };
+    let options = Options { budget: 50_000, ..Options::default() };
     for (jobs, answer, judgement) in [
         (60, "n", Judgement::Matched),
         (60, "n + 1", Judgement::Different),
         (1000, "n + 1", Judgement::Incomplete),
     ] {
-        let checked =
-            of_sources(&parse(jobs, "n"), &parse(jobs, answer), &Items::default(), &wanted).expect("it runs");
+        let checked = of_sources(&parse(jobs, "n"), &parse(jobs, answer), &Items::default(), &options)
+            .expect("it runs");
         assert_eq!(checked.judgement(), judgement, "{jobs}, {answer}: {checked}");
     }
 }

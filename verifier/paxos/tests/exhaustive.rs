@@ -12,8 +12,8 @@ use anabranch_multi_paxos::kv::{Command, KvStore};
 use anabranch_multi_paxos::multi_paxos_scaled::multi_paxos_scaled;
 use anabranch_verifier::explore::Options;
 use anabranch_verifier::explore::search::search;
+use anabranch_verifier::model::{History, Scope, System, World};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{History, Scope, System, World};
 use std::collections::BTreeMap;
 
 /// A request's name, the instance that receives it, and the command.
@@ -144,7 +144,7 @@ fn a_read_sees_acknowledged_writes() {
 #[test]
 fn a_command_that_is_repeated_is_executed_once() {
     let mut case = Case { clients: vec![vec![put(0, "a"), put(0, "b")]], ..Case::duel(1, 1) };
-    (case.scope.hasty, case.scope.repeats, case.scope.timers) = (1, 1, 0);
+    (case.scope.early_repeats, case.scope.repeats, case.scope.timers) = (1, 1, 0);
     case.passes();
 }
 

@@ -7,7 +7,7 @@ use anabranch_lang::print::print;
 use anabranch_rewriter::plan::{self, Derivation, Plan, Rewrite, Step};
 use anabranch_rewriter::{Assumption, carry};
 use anabranch_verifier::engine::caught;
-use anabranch_verifier::equivalence::check::{Checked, Evidence, Judgement, Options, of_sources};
+use anabranch_verifier::equivalence::comparison::{Checked, Evidence, Judgement, Options, of_sources};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::random::Rng;
 use anabranch_verifier::validation::{Validation, validate};
@@ -88,11 +88,11 @@ fn compare(program: &Protocol, derivation: &Derivation, options: &Options) -> (O
     };
     let excuses = |assumed: &Assumption| match assumed {
         Assumption::Key { .. } => true,
-        Assumption::Answers { .. } => checked.contradicts.is_some(),
+        Assumption::Answers { .. } => checked.ambiguous_request.is_some(),
         other => other.is_commute(),
     };
-    let is_excused =
-        !checked.breaks.is_empty() && checked.evidence != Evidence::Settled || assumptions().any(excuses);
+    let is_excused = !checked.halt_errors.is_empty() && checked.evidence != Evidence::Settled
+        || assumptions().any(excuses);
     let outcome = match checked.judgement() {
         Judgement::Different if is_excused => Outcome::Excused,
         Judgement::Different => Outcome::Wrong,

@@ -11,7 +11,7 @@
 #![allow(clippy::arc_with_non_send_sync)]
 
 use anabranch_lang::ir::{Protocol, RoleId};
-use anabranch_verifier::world::{SetupError, System};
+use anabranch_verifier::model::{SetupError, System};
 use std::sync::Arc;
 
 pub mod campaign;

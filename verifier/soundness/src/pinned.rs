@@ -9,8 +9,8 @@ use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::plan;
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
+use anabranch_verifier::model::{Scope, SetupError};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, SetupError};
 use anyhow::{Context, Result, anyhow};
 use std::fmt;
 
@@ -37,7 +37,7 @@ pub struct Pinned {
     /// The plan.
     pub plan: String,
     /// The expected outcome.
-    pub wanted: Expected,
+    pub expected: Expected,
     /// Whether the expectation is known not to hold yet.
     pub open: bool,
     /// The requests and faults.
@@ -103,9 +103,9 @@ impl Pinned {
 
     /// The same program without the word `once`.
     pub fn without_once(&self) -> Option<Pinned> {
-        let (wanted, open) = self.plain.clone()?;
+        let (expected, open) = self.plain.clone()?;
         let program = self.program.replace(", once;", ";");
-        Some(Pinned { program, wanted, open, wrong: None, plain: None, ..self.clone() })
+        Some(Pinned { program, expected, open, wrong: None, plain: None, ..self.clone() })
     }
 
     /// Fails if the outcome is not the expected one, or the verifier cannot distinguish the wrong result from the
@@ -115,14 +115,14 @@ impl Pinned {
             plain.judge().map_err(|e| anyhow!("without `once`: {e}"))?;
         }
         let outcome = self.run()?;
-        let as_wanted = match (&self.wanted, &outcome) {
+        let as_expected = match (&self.expected, &outcome) {
             (Expected::Refused(item), Outcome::Refused(found, _)) => item.as_ref().is_none_or(|i| i == found),
             (Expected::Same, Outcome::Accepted(_, Ok(compared))) => compared.verdict.matched(),
             (Expected::Accepted, Outcome::Accepted(_, Err(_))) => true,
             _ => false,
         };
-        if !as_wanted && !self.open {
-            return Err(anyhow!("wanted {:?}, but it is {outcome}", self.wanted));
+        if !as_expected && !self.open {
+            return Err(anyhow!("wanted {:?}, but it is {outcome}", self.expected));
         }
         let Some(wrong) = &self.wrong else { return Ok(()) };
         let compared = self.compare(&parse(&self.program)?, &parse(wrong)?)?;
@@ -138,21 +138,21 @@ pub fn read(page: &str) -> Result<Vec<Pinned>> {
     let mut found: Vec<Pinned> = Vec::new();
     let (mut title, mut program) = (String::new(), String::new());
     let (mut scope, mut sizes) = (Scope::default(), Vec::new());
-    let (mut wanted, mut plain) = (None, None);
+    let (mut expected, mut plain) = (None, None);
     let mut wrong = false;
     let mut lines = page.lines().enumerate();
     while let Some((number, line)) = lines.next() {
         let fail = |what: &str| anyhow!("line {}: {what}", number + 1);
         if let Some(heading) = line.strip_prefix("## ").or_else(|| line.strip_prefix("### ")) {
             title = heading.into();
-        } else if let Some(said) = line.strip_prefix("<!-- ").and_then(|l| l.strip_suffix(" -->")) {
-            match said.split_once(": ") {
+        } else if let Some(comment) = line.strip_prefix("<!-- ").and_then(|l| l.strip_suffix(" -->")) {
+            match comment.split_once(": ") {
                 Some(("asks", asks)) => (scope, sizes) = asked(asks).map_err(|e| fail(&e.to_string()))?,
-                Some(("without `once`", said)) => {
-                    plain = Some(expected(said).ok_or_else(|| fail("no expectation"))?);
+                Some(("without `once`", comment)) => {
+                    plain = Some(parse_expected(comment).ok_or_else(|| fail("no expectation"))?);
                 }
-                _ if said == "wrong" => wrong = true,
-                _ => wanted = Some(expected(said).ok_or_else(|| fail("no expectation"))?),
+                _ if comment == "wrong" => wrong = true,
+                _ => expected = Some(parse_expected(comment).ok_or_else(|| fail("no expectation"))?),
             }
         } else if let Some(language) = line.strip_prefix("```") {
             let block: Vec<&str> = lines.by_ref().map(|(_, l)| l).take_while(|l| *l != "```").collect();
@@ -163,13 +163,13 @@ pub fn read(page: &str) -> Result<Vec<Pinned>> {
                 }
                 "rust" => program = text,
                 "toml" => {
-                    let (wanted, open) = wanted.take().ok_or_else(|| fail("no expectation"))?;
+                    let (expected, open) = expected.take().ok_or_else(|| fail("no expectation"))?;
                     found.push(Pinned {
                         title: title.clone(),
                         line: number + 1,
                         program: program.clone(),
                         plan: format!("name = \"p\"\n{text}"),
-                        wanted,
+                        expected,
                         open,
                         scope: scope.clone(),
                         sizes: sizes.clone(),
@@ -186,16 +186,16 @@ pub fn read(page: &str) -> Result<Vec<Pinned>> {
 
 /// Parses `refused`, `refused: item`, `same` or `accepted`. The prefix `to be` marks an expectation that does not hold
 /// yet.
-fn expected(said: &str) -> Option<(Expected, bool)> {
-    let (said, open) = said.strip_prefix("to be ").map_or((said, false), |said| (said, true));
-    let wanted = match said.split_once(": ") {
-        None if said == "refused" => Expected::Refused(None),
-        None if said == "same" => Expected::Same,
-        None if said == "accepted" => Expected::Accepted,
+fn parse_expected(comment: &str) -> Option<(Expected, bool)> {
+    let (comment, open) = comment.strip_prefix("to be ").map_or((comment, false), |comment| (comment, true));
+    let expected = match comment.split_once(": ") {
+        None if comment == "refused" => Expected::Refused(None),
+        None if comment == "same" => Expected::Same,
+        None if comment == "accepted" => Expected::Accepted,
         Some(("refused", item)) => Expected::Refused(Some(item.into())),
         _ => return None,
     };
-    Some((wanted, open))
+    Some((expected, open))
 }
 
 /// Parses `go(1, 2), get() | go(3); crashes 1; node 2`: each client's requests, the faults, and the instances of roles.
@@ -219,7 +219,7 @@ fn asked(text: &str) -> Result<(Scope, Vec<(String, u32)>)> {
             "crashes" => scope.crashes = n,
             "timers" => scope.timers = n,
             "repeats" => scope.repeats = n,
-            "hasty" => scope.hasty = n,
+            "hasty" => scope.early_repeats = n,
             "together" => scope.together = n as usize,
             "seeds" => scope.seeds = n,
             role => sizes.push((role.into(), n)),

@@ -6,7 +6,7 @@ use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::partial::force_partial;
 use anabranch_rewriter::{Cut, Outcome, functional, monotone, state_machine};
 use anabranch_soundness::items::{Forced, all};
-use anabranch_verifier::equivalence::check::{Checked, Judgement, Options, QUICK, of_sources};
+use anabranch_verifier::equivalence::comparison::{Checked, Judgement, Options, QUICK, of_sources};
 use anabranch_verifier::eval::Items;
 
 /// The reason for most entries of [`UNSEEN`].
@@ -40,8 +40,8 @@ fn program(text: &str) -> anabranch_lang::ir::Protocol {
 
 /// Compares with a tenth of the command's budget.
 fn checked(base: &str, derived: &str) -> Checked {
-    let wanted = Options { budget: QUICK / 10, ..Options::default() };
-    of_sources(&program(base), &program(derived), &Items::default(), &wanted).expect("two programs")
+    let options = Options { budget: QUICK / 10, ..Options::default() };
+    of_sources(&program(base), &program(derived), &Items::default(), &options).expect("two programs")
 }
 
 #[test]
@@ -69,22 +69,22 @@ fn a_response_to_a_retry_after_a_crash_is_no_difference() {
          }",
     );
     let derived = state_machine(&base, &Cut::new("s", "part", &["go"])).expect("a stream").protocol;
-    let wanted = Options { budget: QUICK, ..Options::default() };
-    let checked = of_sources(&base, &derived, &Items::default(), &wanted).expect("two programs");
+    let options = Options { budget: QUICK, ..Options::default() };
+    let checked = of_sources(&base, &derived, &Items::default(), &options).expect("two programs");
     assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
 }
 
 /// The rewrites are applied without their preconditions.
 #[test]
 fn forced_rewrites_are_found_out_without_a_hint() {
-    let wanted = Options { budget: QUICK / 10, ..Options::default() };
+    let options = Options { budget: QUICK / 10, ..Options::default() };
     let mut missed = Vec::new();
     let unseen = |item: &str| UNSEEN.iter().any(|(known, _)| *known == item);
     for entry in all().into_iter().filter(|e| matches!(e.forced, Forced::Differs(_)) && !unseen(e.item)) {
         let program = anabranch_lang::parse_str(&entry.text()).protocol.expect("a program");
         let derived =
             entry.rewrite(&program, true).unwrap_or_else(|r| panic!("{}: {}", entry.item, r.diagnostic));
-        let checked = of_sources(&program, &derived, &Items::default(), &wanted);
+        let checked = of_sources(&program, &derived, &Items::default(), &options);
         let checked = checked.unwrap_or_else(|what| panic!("{}: {what}", entry.item));
         if checked.judgement() != Judgement::Different {
             println!("{}: {checked}", entry.item);
@@ -143,7 +143,7 @@ fn requests_share_keys_and_use_earlier_responses() {
     let base = QUEUE.replace("DONE", right);
     let same = checked(&base, &base);
     assert_eq!(same.judgement(), Judgement::Matched, "{same}");
-    assert!(same.unanswered().is_empty() && same.silent.is_empty(), "{same}");
+    assert!(same.unanswered().is_empty() && same.unfired_rules.is_empty(), "{same}");
     for (from, to) in [
         // The id of an existing job.
         (right, "reply done(req, false) <~ done(req, _);"),
@@ -158,7 +158,7 @@ fn requests_share_keys_and_use_earlier_responses() {
         );
         let checked = checked(&base, &base.replace(from, to));
         assert_eq!(checked.judgement(), Judgement::Different, "{to}: {checked}");
-        let talk = &checked.different.as_ref().expect("a difference").talk;
+        let talk = &checked.different.as_ref().expect("a difference").client_view;
         assert!(talk.contains("could only answer") && talk.contains("asks "), "{talk}");
     }
 }
@@ -233,8 +233,8 @@ fn right_rewrites_are_not_found_wrong() {
         let base = program(text);
         let derived = rewrite(&base, &cut).unwrap_or_else(|r| panic!("{text}: {}", r.diagnostic)).protocol;
         for seed in 0..4 {
-            let wanted = Options { budget: QUICK / 10, seed, ..Options::default() };
-            let checked = of_sources(&base, &derived, &Items::default(), &wanted).expect("two programs");
+            let options = Options { budget: QUICK / 10, seed, ..Options::default() };
+            let checked = of_sources(&base, &derived, &Items::default(), &options).expect("two programs");
             assert_eq!(checked.judgement(), Judgement::Matched, "{text}\n{checked}");
         }
     }

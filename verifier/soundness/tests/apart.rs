@@ -4,9 +4,9 @@ use anabranch_core::value::Value;
 use anabranch_rewriter::analysis::apart::apart;
 use anabranch_verifier::explore::search::search;
 use anabranch_verifier::explore::{Options, Order, Report};
+use anabranch_verifier::model::{Scope, System, World};
 use anabranch_verifier::random::Rng;
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, System, World};
 use std::collections::BTreeSet;
 
 const TWO_PC: &str = include_str!("../../testdata/two_pc.anabranch");
@@ -117,32 +117,32 @@ fn protocols_that_cannot_be_divided() {
 /// A random program with a key: two roles, messages that only trigger later messages, tables that they fill, empty and
 /// join, and properties of one key.
 fn keyed(seed: u64) -> String {
-    let mut dice = Rng::part(seed, 40);
-    let odd = ["t00(k, 1) at _, t10(k, _) at _", "t01(k, _) at _, t11(k, 2) at _"][dice.below(2)];
-    let odd = ["t00(k, 1) at _, t00(k, 2) at _", odd][dice.below(2)];
+    let mut rng = Rng::part(seed, 40);
+    let odd = ["t00(k, 1) at _, t10(k, _) at _", "t01(k, _) at _, t11(k, 2) at _"][rng.below(2)];
+    let odd = ["t00(k, 1) at _, t00(k, 2) at _", odd][rng.below(2)];
     let mut rules = [String::new(), String::new()];
     let home = |message: usize| message % 2;
     for message in 0..5usize {
         let at = home(message);
-        let table = |dice: &mut Rng| format!("t{at}{}", dice.below(2));
+        let table = |rng: &mut Rng| format!("t{at}{}", rng.below(2));
         let event = if message == 0 { "ask(req, k, v)".into() } else { format!("m{message}(k, v)") };
-        for _ in 0..dice.within(1, 3) {
-            let table = table(&mut dice);
-            let with = match dice.below(4) {
+        for _ in 0..rng.within(1, 3) {
+            let table = table(&mut rng);
+            let with = match rng.below(4) {
                 0 => format!(", {table}(k, w), if w != v"),
                 1 => format!(", !{table}(k, v)"),
                 2 => format!(", {table}(k, v)"),
                 _ => String::new(),
             };
             let event = event.replace("req", "_");
-            let rule = match dice.below(5) {
+            let rule = match rng.below(5) {
                 0 => format!("{table}(k, v) <= {event};"),
                 1 => format!("{table}(k, (v + 1) % 3) <+ {event}{with};"),
                 2 => format!("{table}(k, v) <- {event}{with};"),
                 _ if message < 4 => {
-                    let next = dice.within(message + 1, 4);
+                    let next = rng.within(message + 1, 4);
                     let role = ["front", "back"][home(next)];
-                    format!("m{next}(k, (v + {}) % 3) @ x <~ {event}{with}, {role}(x);", dice.below(3))
+                    format!("m{next}(k, (v + {}) % 3) @ x <~ {event}{with}, {role}(x);", rng.below(3))
                 }
                 _ => format!("{table}(k, 0) <= {event}{with};"),
             };
@@ -164,8 +164,8 @@ fn keyed(seed: u64) -> String {
          sometimes full(k) <= t0{}(k, {}) at _, t10(k, _) at _;\n",
         rules[0],
         rules[1],
-        dice.below(2),
-        dice.below(3),
+        rng.below(2),
+        rng.below(3),
     )
 }
 

@@ -35,7 +35,7 @@ struct Reason<'a> {
 }
 
 impl Reason<'_> {
-    fn tell(self, facts: &Facts, writer: usize) -> String {
+    fn describe(self, facts: &Facts, writer: usize) -> String {
         let (Reason { read, beside }, wrote) = (self, &facts.writes[writer]);
         match beside {
             None => format!("it wrote the {:?} that the other read of {:?}", wrote[&read.key], read.key),
@@ -89,7 +89,7 @@ pub fn read_atomic(history: &History, versions: Versions) -> Verdict {
         .enumerate()
         .map(|(i, (from, reason))| {
             let to = cycle[(i + 1) % cycle.len()].0;
-            format!("{} precedes {}: {}", facts.name(*from), facts.name(to), reason.tell(&facts, *from))
+            format!("{} precedes {}: {}", facts.name(*from), facts.name(to), reason.describe(&facts, *from))
         })
         .collect();
     let fractured = cycle.iter().any(|(_, reason)| reason.beside.is_some());

@@ -63,13 +63,13 @@ pub fn atomic_commit(history: &History) -> Verdict {
                 (false, false) => "contradicting answers",
                 _ => "answer contradicts decision",
             };
-            let told =
+            let describe =
                 |ops: &[&Operation]| ops.iter().map(|op| op.to_string()).collect::<Vec<_>>().join("; ");
             return bad(
                 anomaly,
                 vec![
-                    format!("transaction {name:?} is committed: {}", told(&txn.commit)),
-                    format!("and it is aborted: {}", told(&txn.abort)),
+                    format!("transaction {name:?} is committed: {}", describe(&txn.commit)),
+                    format!("and it is aborted: {}", describe(&txn.abort)),
                 ],
                 &[yes, no],
             );

@@ -79,7 +79,7 @@ impl<E: Clone> Graph<E> {
     }
 
     /// A shortest path of at least one edge, over edges of any rank.
-    pub fn way(&self, from: usize, to: usize) -> Option<Vec<(usize, E)>> {
+    pub fn any_path(&self, from: usize, to: usize) -> Option<Vec<(usize, E)>> {
         self.search(from, to, &|_| true)
     }
 

@@ -144,7 +144,7 @@ fn demands(facts: &Facts, clients: u64, guarantees: &[Guarantee]) -> Vec<Demand>
     for t in (0..facts.txns.len()).filter(|&t| facts.txns[t].op.outcome.is_ok() || !readers[t].is_empty()) {
         sessions.entry(facts.process(t).0 % clients).or_default().push(t);
     }
-    let mut out = Out { facts, reads, readers, wanted: guarantees, demands: Vec::new() };
+    let mut out = Out { facts, reads, readers, requested: guarantees, demands: Vec::new() };
     sessions.values().for_each(|session| out.session(session));
     out.demands
 }
@@ -154,7 +154,7 @@ struct Out<'a> {
     reads: Vec<Vec<&'a Read>>,
     /// For each transaction, the transactions that read from it.
     readers: Vec<Vec<usize>>,
-    wanted: &'a [Guarantee],
+    requested: &'a [Guarantee],
     demands: Vec<Demand>,
 }
 
@@ -165,7 +165,7 @@ impl<'a> Out<'a> {
         let mut wrote: BTreeMap<&Value, Vec<usize>> = BTreeMap::new();
         let mut saw: BTreeMap<&Value, Vec<(usize, usize)>> = BTreeMap::new();
         // The last version read is the newest only if reads are monotonic.
-        let newest = if self.wanted.contains(&Guarantee::MonotonicReads) { 1 } else { usize::MAX };
+        let newest = if self.requested.contains(&Guarantee::MonotonicReads) { 1 } else { usize::MAX };
         for &t in session {
             for read in self.reads[t].clone() {
                 let (key, name) = (&read.key, facts.name(t));
@@ -227,7 +227,7 @@ impl<'a> Out<'a> {
     /// reads their keys.
     fn observers(&mut self, guarantee: Guarantee, t: usize, earlier: &[(&'a Value, usize)], did: &str) {
         let facts = self.facts;
-        if !self.wanted.contains(&guarantee) {
+        if !self.requested.contains(&guarantee) {
             return;
         }
         let earlier = BTreeSet::from_iter(earlier.iter().copied());
@@ -256,7 +256,7 @@ impl<'a> Out<'a> {
         why: String,
         witness: usize,
     ) {
-        if self.wanted.contains(&guarantee) {
+        if self.requested.contains(&guarantee) {
             self.demands.push(Demand { key: key.clone(), older, newer, why, guarantee, witness });
         }
     }

@@ -1,14 +1,14 @@
 //! Describes a difference as the clients' requests and responses, with the responses that the original allows.
 
 use super::history::{ClientHistory, named};
-use crate::world::{Move, Operation, World};
+use crate::model::{Move, Operation, World};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 /// A response, as represented in [`ClientHistory`].
-type Told = Option<(bool, Vec<Value>)>;
+type SeenResponse = Option<(bool, Vec<Value>)>;
 
 /// Describes a run of the new protocol as its clients saw it.
 ///
@@ -27,14 +27,14 @@ pub fn conversation(
     let (lines, shown) = lines(derived, moves);
     let state = super::shrink::replay(derived, moves).1;
     let last = derived.history(state.history).clone();
-    let waits = |operation: usize| shown.0[operation].told.is_none() && !last.0[operation].unknown;
+    let waits = |operation: usize| shown.0[operation].response.is_none() && !last.0[operation].unknown;
     let unanswered =
         (0..shown.0.len()).find(|&operation| complete && shown.0[operation].taken && waits(operation));
     let odd = permitted.and_then(|all| odd(all, &shown, complete, unanswered));
     let mut out = String::new();
     for line in &lines {
         match (&odd, line) {
-            (Some((operation, could)), Line::Told(told, text)) if operation == told => {
+            (Some((operation, could)), Line::Response(index, text)) if operation == index => {
                 // With a single client, it is clear whose response is meant.
                 if derived.scope.clients.len() > 1 {
                     let _ = writeln!(out, "  {text}");
@@ -51,23 +51,23 @@ pub fn conversation(
                     out,
                     "      {:width$} answers:           {}",
                     format!("`{own}`"),
-                    answer(&shown.0[*told].told)
+                    answer(&shown.0[*index].response)
                 );
             }
-            (_, Line::Told(_, text) | Line::Else(text)) => {
+            (_, Line::Response(_, text) | Line::Other(text)) => {
                 let _ = writeln!(out, "  {text}");
             }
         }
     }
-    let silent = (0..shown.0.len()).any(waits);
+    let unanswered = (0..shown.0.len()).any(waits);
     match &odd {
-        Some((operation, could)) if shown.0[*operation].told.is_none() => {
+        Some((operation, could)) if shown.0[*operation].response.is_none() => {
             let asked = derived.operation_name(*operation);
             let _ = writeln!(out, "  nothing more happens, and {asked} is never answered");
             let _ = writeln!(out, "      `{base}` would answer: {}", could.join(" or "));
         }
         Some(_) => {}
-        None if complete && silent => {
+        None if complete && unanswered => {
             let _ = writeln!(out, "  nothing more happens");
             let _ = writeln!(out, "      `{base}` never ends in this state");
         }
@@ -81,42 +81,43 @@ pub fn conversation(
 /// Lists the client events and crashes of a run, one per line.
 pub(super) fn events(world: &mut World, moves: &[Move]) -> String {
     let mut out = String::new();
-    for Line::Told(_, text) | Line::Else(text) in lines(world, moves).0 {
+    for Line::Response(_, text) | Line::Other(text) in lines(world, moves).0 {
         let _ = writeln!(out, "  {text}");
     }
     out
 }
 
 /// Finds the operation whose response the original cannot give together with the other responses, and up to four
-/// responses that it can give instead. `silent` is the first operation for which a client waits forever.
+/// responses that it can give instead. `unanswered` is the first operation for which a client waits forever.
 fn odd(
     permitted: &[ClientHistory],
     shown: &ClientHistory,
     complete: bool,
-    silent: Option<usize>,
+    unanswered: Option<usize>,
 ) -> Option<(usize, Vec<String>)> {
     // Try the latest response first, because earlier ones are usually correct. An operation that waits forever
     // also blocks the operations after it.
-    let mut places: Vec<usize> = (0..shown.0.len()).rev().filter(|i| shown.0[*i].told.is_some()).collect();
+    let mut places: Vec<usize> =
+        (0..shown.0.len()).rev().filter(|i| shown.0[*i].response.is_some()).collect();
     places.sort_by_key(|i| std::cmp::Reverse(shown.0[*i].after.count_ones()));
     let instead = |shown: &ClientHistory, i: usize, complete: bool| {
         let mut could = BTreeSet::new();
         for history in permitted {
             let mut other = shown.clone();
             for (j, (other, here)) in other.0.iter_mut().zip(&history.0).enumerate() {
-                if other.told.is_none() && silent == Some(i) {
+                if other.response.is_none() && unanswered == Some(i) {
                     other.clone_from(here);
                 } else if j == i {
-                    other.told.clone_from(&here.told);
+                    other.response.clone_from(&here.response);
                 }
             }
-            if other.0[i].told.is_some() && history.permits(&other, complete) {
-                could.insert(answer(&other.0[i].told));
+            if other.0[i].response.is_some() && history.permits(&other, complete) {
+                could.insert(answer(&other.0[i].response));
             }
         }
         (!could.is_empty()).then(|| (i, could.into_iter().take(4).collect()))
     };
-    let alone = silent.iter().chain(&places).find_map(|i| instead(shown, *i, complete));
+    let alone = unanswered.iter().chain(&places).find_map(|i| instead(shown, *i, complete));
     // If several responses are wrong, find the first one by truncating the history after it.
     alone.or_else(|| {
         let (mut cut, mut first) = (shown.clone(), None);
@@ -125,15 +126,15 @@ fn odd(
                 break;
             }
             first = instead(&cut, i, false);
-            cut.0[i].told = None;
+            cut.0[i].response = None;
         }
         first
     })
 }
 
 /// Formats a response.
-pub fn answer(told: &Told) -> String {
-    let Some((refused, values)) = told else { return "nothing".into() };
+pub fn answer(response: &SeenResponse) -> String {
+    let Some((refused, values)) = response else { return "nothing".into() };
     let values: Vec<String> = values.iter().map(plainly).collect();
     match (refused, values.is_empty()) {
         (true, _) => format!("refused, {}", values.join(", ")),
@@ -159,9 +160,9 @@ pub(super) fn plainly(value: &Value) -> String {
 
 enum Line {
     /// The response to the operation with this index.
-    Told(usize, String),
+    Response(usize, String),
     /// Any other event.
-    Else(String),
+    Other(String),
 }
 
 /// Returns the client events, crashes and pauses of a run in order, and its history.
@@ -180,7 +181,7 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, ClientHistory) {
         asked.dedup();
         for message in asked {
             let (fact, client) =
-                (world.facts.get(message.fact), (message.from as usize).checked_sub(world.seats.len()));
+                (world.facts.get(message.fact), (message.from as usize).checked_sub(world.positions.len()));
             let (Some(client), Some(Value::Req(req))) = (client, fact.row.first()) else { continue };
             let op = world.op_of(req.number as u32 - 1) as usize;
             if before.0[world.offsets[client] + op].taken {
@@ -189,22 +190,22 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, ClientHistory) {
             let args: Vec<String> =
                 fact.row[1..].iter().map(|v| plainly(&named(world, v, &mut ids))).collect();
             let request = format!("{}({})", world.system.protocol.relation(fact.rel).name, args.join(", "));
-            out.push(Line::Else(match state.clients[client].op as usize == op {
+            out.push(Line::Other(match state.clients[client].op as usize == op {
                 true => format!("client.{client} asks {request}"),
                 false => format!("{request} arrives after client.{client} has timed out"),
             }));
         }
         for (number, (was, is)) in before.0.iter().zip(&after.0).enumerate() {
             let client = world.offsets.partition_point(|first| *first <= number) - 1;
-            if was.told.is_none() && is.told.is_some() {
-                out.push(Line::Told(
+            if was.response.is_none() && is.response.is_some() {
+                out.push(Line::Response(
                     number,
-                    format!("client.{client} is answered: {}", answer(&told(world, is, &mut ids))),
+                    format!("client.{client} is answered: {}", answer(&response_of(world, is, &mut ids))),
                 ));
             }
-            if !was.unknown && is.unknown && was.told.is_none() {
+            if !was.unknown && is.unknown && was.response.is_none() {
                 let request = &world.scope.clients[client][number - world.offsets[client]].request;
-                out.push(Line::Else(match is.taken {
+                out.push(Line::Other(match is.taken {
                     true => format!("client.{client} times out: the outcome is unknown"),
                     false => {
                         format!(
@@ -217,12 +218,15 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, ClientHistory) {
         match chosen {
             Move::Crash { node, lost } => {
                 let lost = if *lost == 0 { "" } else { "; responses in flight are lost" };
-                out.push(Line::Else(format!("{} crashes and restarts{lost}", world.system.node_name(*node))));
+                out.push(Line::Other(format!(
+                    "{} crashes and restarts{lost}",
+                    world.system.node_name(*node)
+                )));
             }
             Move::Tick { node, crash: Some(_), .. } => {
-                out.push(Line::Else(format!("{} crashes and restarts", world.system.node_name(*node))));
+                out.push(Line::Other(format!("{} crashes and restarts", world.system.node_name(*node))));
             }
-            Move::Pause => out.push(Line::Else(format!("{} ms pass", world.scope.pause))),
+            Move::Pause => out.push(Line::Other(format!("{} ms pass", world.scope.pause))),
             _ => {}
         }
         state = next;
@@ -230,7 +234,7 @@ fn lines(world: &mut World, moves: &[Move]) -> (Vec<Line>, ClientHistory) {
     (out, shown)
 }
 
-fn told(world: &World, operation: &Operation, ids: &mut BTreeMap<Id, i128>) -> Told {
+fn response_of(world: &World, operation: &Operation, ids: &mut BTreeMap<Id, i128>) -> SeenResponse {
     let given = world.given(operation)?;
     Some((given.refused, given.values.iter().map(|v| named(world, v, ids)).collect()))
 }

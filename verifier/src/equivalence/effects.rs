@@ -16,9 +16,9 @@ use super::walk::Run;
 use super::{Difference, describe};
 use crate::explore::Options;
 use crate::explore::search::{Decision, guided};
+use crate::model::intern::Interner;
+use crate::model::{Move, Moved, STEP, State, World};
 use crate::workload::call::replaced;
-use crate::world::intern::Interner;
-use crate::world::{Move, Moved, STEP, State, World};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
 use ids::IdColumns;
@@ -34,7 +34,7 @@ impl Effects {
     pub const NONE: Effects = Effects(BTreeMap::new());
 
     pub fn of(base: &Protocol) -> Effects {
-        let mut relations = base.relations.iter().filter(|r| crate::world::is_effect(r)).peekable();
+        let mut relations = base.relations.iter().filter(|r| crate::model::is_effect(r)).peekable();
         if relations.peek().is_none() {
             return Effects::NONE;
         }
@@ -88,8 +88,8 @@ pub(super) fn difference(
     let difference = Difference {
         complete,
         history: format!("{}  emitted: {emitted}\n", run.history.describe(derived)),
-        talk: format!("{events}      `{base}` emits: {instead}\n      `{own}` emits: {emitted}\n"),
-        story: derived.describe_moves(&run.moves),
+        client_view: format!("{events}      `{base}` emits: {instead}\n      `{own}` emits: {emitted}\n"),
+        steps_text: derived.describe_moves(&run.moves),
         moves: run.moves.clone(),
     };
     difference.shortened()
@@ -105,7 +105,7 @@ pub(super) struct Possible {
 
 impl Possible {
     /// Explores a world. Returns `None` if that costs more than `budget`, or if a rule fails: parts would then halt separately.
-    pub fn of(world: &mut World, effects: &Effects, budget: usize, looked: &mut usize) -> Option<Possible> {
+    pub fn of(world: &mut World, effects: &Effects, budget: usize, cost: &mut usize) -> Option<Possible> {
         let (steps, first, mut sets) = (world.effort().0, world.first(), Interner::<Emitted>::default());
         sets.number(Emitted::new());
         let mut guide = |world: &mut World, from: &State, chosen: &Move, moved: &mut Moved| {
@@ -118,7 +118,7 @@ impl Possible {
         let options =
             Options { ends: world.scope.crashes == 0 && world.scope.limits.is_empty(), ..Options::default() };
         let (report, ends) = guided(world, options, first, budget, &mut guide);
-        *looked += report.transitions + STEP * (world.effort().0 - steps);
+        *cost += report.transitions + STEP * (world.effort().0 - steps);
         let end = |(history, set): (u32, u32)| {
             (ClientHistory::of(world, world.history(history)), sets.get(set).clone())
         };

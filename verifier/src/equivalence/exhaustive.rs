@@ -8,10 +8,10 @@ use super::walk::{End, Uniform};
 use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, scopes};
 use crate::explore::search::search;
 use crate::explore::{Options, Report};
+use crate::model::local::SEEDS;
+use crate::model::retries::resends;
+use crate::model::{History, Move, STEP, Scope, SetupError, System, World};
 use crate::random::Rng;
-use crate::world::local::SEEDS;
-use crate::world::retries::resends;
-use crate::world::{History, Move, STEP, Scope, SetupError, System, World};
 use anabranch_lang::ir::{Head, Rule};
 use std::collections::BTreeSet;
 
@@ -44,18 +44,18 @@ fn confirmed(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> 
     if !first.verdict.refuted() || !widen(&mut worlds.base, &worlds.derived) {
         return first;
     }
-    let limit = worlds.base.patience;
-    worlds.base.patience = limit.saturating_mul(WIDER as usize);
+    let limit = worlds.base.cost_limit;
+    worlds.base.cost_limit = limit.saturating_mul(WIDER as usize);
     let again = compare(worlds);
-    worlds.base.patience = limit;
+    worlds.base.cost_limit = limit;
     // Keep the difference if the wider scope is too large to explore.
     if let Verdict::Counterexample(found) = &mut first.verdict
         && again.open[0]
         && worlds.base.seeded()
     {
-        found.talk += "  only some results of `choose` and `index()` were tried: if another choice explains this history, it is not a real difference\n";
+        found.client_view += "  only some results of `choose` and `index()` were tried: if another choice explains this history, it is not a real difference\n";
     }
-    Compared { looked: first.looked + again.looked, ..if again.open[0] { first } else { again } }
+    Compared { cost: first.cost + again.cost, ..if again.open[0] { first } else { again } }
 }
 
 /// Widens the original's scope: more inputs in one tick, more seeds, earlier retries, and clients that keep waiting
@@ -80,12 +80,12 @@ pub(super) fn widen(base: &mut World, derived: &World) -> bool {
     // A client retries when the system is idle, and a duplicate in flight counts as idle. At that point, the original
     // may still have a message in flight.
     if resends(&base.system.protocol) {
-        wide.hasty = wide.hasty.max(wide.repeats);
+        wide.early_repeats = wide.early_repeats.max(wide.repeats);
     }
     // A crash of a part may lose the first of two responses. A crash of a node that redirected a client makes the
     // client time out.
     wide.persistent |= wide.crashes > 0;
-    let width = |scope: &Scope| (scope.seeds, scope.hasty, scope.persistent, scope.together);
+    let width = |scope: &Scope| (scope.seeds, scope.early_repeats, scope.persistent, scope.together);
     width(&wide) != width(&base.scope) && base.again(wide).is_ok()
 }
 
@@ -107,7 +107,7 @@ pub(super) fn all_or_some(
         if permitted.report.stopped.is_some() {
             let runs = Runs { seed, count: if last { 4 } else { 0 }, moves: 30, ..Runs::default() };
             let mut some = some_orders(worlds, runs, Budget { base: budget.base / 8, ..budget });
-            some.looked += permitted.report.transitions;
+            some.cost += permitted.report.transitions;
             some.states.0 += permitted.report.states;
             return Compared {
                 open: [true; 2],
@@ -123,7 +123,7 @@ pub(super) fn all_or_some(
         let Verdict::NotMatched { .. } = all.verdict else { return all };
         let mut some =
             Compared { verdict: sampled(), open: [false, true], ..permitted.nothing_compared(base) };
-        (some.looked, some.states.1, some.histories.0) = (all.looked, all.states.1, all.histories.0);
+        (some.cost, some.states.1, some.histories.0) = (all.cost, all.states.1, all.histories.0);
         permitted.compare_some(base, derived, seed, moves, some)
     });
     // The original had a wider scope, which may be why it answers more requests.
@@ -137,7 +137,7 @@ pub(super) fn all_or_some(
                 .complete
                 .iter()
                 .for_each(|history| worlds.base.answered_in(history, &mut compared.answerable));
-            compared.looked += narrow.transitions;
+            compared.cost += narrow.transitions;
         }
     }
     compared
@@ -176,8 +176,8 @@ impl Histories {
 
     /// An empty result. The original's ticks are not charged to the budget, because many scopes reuse them.
     fn nothing_compared(&self, base: &World) -> Compared {
-        let (states, looked) = ((self.report.states, 0), self.report.transitions);
-        Compared { states, looked, contradicts: base.contradicted.clone(), ..Compared::default() }
+        let (states, cost) = ((self.report.states, 0), self.report.transitions);
+        Compared { states, cost, ambiguous_request: base.ambiguous_request.clone(), ..Compared::default() }
     }
 
     /// Looks up all histories of the new protocol, exploring at most `states` of its states.
@@ -188,7 +188,7 @@ impl Histories {
         compared.taken = ours.histories.iter().chain(&ours.complete).map(received).max().unwrap_or(0);
         (compared.states.1, compared.histories) = (ours.states, (ours.histories.len(), ours.complete.len()));
         compared.open = [theirs.stopped.is_some(), ours.stopped.is_some()];
-        compared.looked += ours.transitions + STEP * (derived.effort().0 - steps);
+        compared.cost += ours.transitions + STEP * (derived.effort().0 - steps);
         if ours.stopped.is_none() {
             theirs.complete.iter().for_each(|history| base.answered_in(history, &mut compared.answerable));
         }
@@ -236,15 +236,15 @@ impl Histories {
         moves: usize,
         mut compared: Compared,
     ) -> Compared {
-        let (mut known, mut length, until) = (BTreeSet::new(), 30, compared.looked + moves);
+        let (mut known, mut length, until) = (BTreeSet::new(), 30, compared.cost + moves);
         for number in 0.. {
-            if compared.looked >= until {
+            if compared.cost >= until {
                 break;
             }
-            let mut dice = Rng::part(seed, number);
-            let run = Uniform::new(length).run(derived, &Effects::NONE, &mut dice, &mut compared.looked);
+            let mut rng = Rng::part(seed, number);
+            let run = Uniform::new(length).run(derived, &Effects::NONE, &mut rng, &mut compared.cost);
             length = length.max(run.moves.len());
-            compared.looked += 1;
+            compared.cost += 1;
             compared.states.1 += run.moves.len() + 1;
             let complete = run.is_complete(derived);
             let mut lacks = |history: &ClientHistory, complete: bool| !self.permits(history, complete);

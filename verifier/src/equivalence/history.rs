@@ -1,6 +1,6 @@
 //! Client-visible histories, in a form that can be compared between two protocols.
 
-use crate::world::{History, World};
+use crate::model::{History, World};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::RoleId;
@@ -11,7 +11,7 @@ use std::fmt::Write;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClientOperation {
     /// The response: whether it is a refusal, and its values as normalized by [`named`].
-    pub told: Option<(bool, Vec<Value>)>,
+    pub response: Option<(bool, Vec<Value>)>,
     /// Whether a node received the request.
     pub taken: bool,
     /// Whether the client still waits, or has yet to send the request: it has no response and has not timed out.
@@ -33,11 +33,11 @@ impl ClientHistory {
     /// Like [`ClientHistory::of`], but records the number of each id in `ids`.
     pub fn naming(world: &World, history: &History, ids: &mut BTreeMap<Id, i128>) -> ClientHistory {
         let seen = history.0.iter().map(|operation| {
-            let told = world
+            let response = world
                 .given(operation)
                 .map(|given| (given.refused, given.values.iter().map(|v| named(world, v, ids)).collect()));
-            let waits = told.is_none() && !operation.unknown;
-            ClientOperation { told, taken: operation.taken, waits, after: operation.after }
+            let waits = response.is_none() && !operation.unknown;
+            ClientOperation { response, taken: operation.taken, waits, after: operation.after }
         });
         ClientHistory(seen.collect())
     }
@@ -49,43 +49,44 @@ impl ClientHistory {
     /// a response, and a client that waits forever in `other` must also wait forever here: a timeout does not match.
     pub fn permits(&self, other: &ClientHistory, complete: bool) -> bool {
         let fits = |here: &ClientOperation, there: &ClientOperation| {
-            (here.told == there.told || !complete && there.told.is_none())
+            (here.response == there.response || !complete && there.response.is_none())
                 && (!complete || here.waits || !there.waits)
                 && (!here.taken || there.taken && there.after & !here.after == 0)
         };
         let all = |here: &[ClientOperation]| here.iter().zip(&other.0).all(|(here, there)| fits(here, there));
-        all(&self.0) || !complete && self.told_as(other).is_some_and(|here| all(&here))
+        all(&self.0) || !complete && self.with_responses_of(other).is_some_and(|here| all(&here))
     }
 
     /// This history without the responses that `other` lacks. Ids are numbered in order of appearance, so the
     /// remaining ones are renumbered. Returns `None` if no omitted response contains an id.
-    fn told_as(&self, other: &ClientHistory) -> Option<Vec<ClientOperation>> {
-        let ids = |seen: &ClientOperation| seen.told.iter().flat_map(|(_, values)| values).any(holds_id);
-        let unheard = |(here, there): (&ClientOperation, &ClientOperation)| there.told.is_none() && ids(here);
-        if !self.0.iter().zip(&other.0).any(unheard) {
+    fn with_responses_of(&self, other: &ClientHistory) -> Option<Vec<ClientOperation>> {
+        let ids = |seen: &ClientOperation| seen.response.iter().flat_map(|(_, values)| values).any(holds_id);
+        let is_unreceived =
+            |(here, there): (&ClientOperation, &ClientOperation)| there.response.is_none() && ids(here);
+        if !self.0.iter().zip(&other.0).any(is_unreceived) {
             return None;
         }
         let mut known = Vec::new();
-        let mut told = self.0.clone();
-        for (here, there) in told.iter_mut().zip(&other.0) {
-            match &mut here.told {
-                Some((_, values)) if there.told.is_some() => {
+        let mut operations = self.0.clone();
+        for (here, there) in operations.iter_mut().zip(&other.0) {
+            match &mut here.response {
+                Some((_, values)) if there.response.is_some() => {
                     values.iter_mut().for_each(|value| renumber(value, &mut known));
                 }
-                told => *told = None,
+                response => *response = None,
             }
         }
-        Some(told)
+        Some(operations)
     }
 
     /// The number of received requests plus the number of responses.
     pub fn size(&self) -> usize {
-        self.0.iter().map(|s| usize::from(s.taken) + usize::from(s.told.is_some())).sum()
+        self.0.iter().map(|s| usize::from(s.taken) + usize::from(s.response.is_some())).sum()
     }
 
     /// The response of each operation.
     fn answers(&self) -> Vec<&Option<(bool, Vec<Value>)>> {
-        self.0.iter().map(|s| &s.told).collect()
+        self.0.iter().map(|s| &s.response).collect()
     }
 
     /// Formats the history, one operation per line.
@@ -96,7 +97,7 @@ impl ClientHistory {
             for call in script {
                 let seen = &self.0[number];
                 let args: Vec<String> = call.args.iter().map(|v| format!("{v:?}")).collect();
-                let told = match &seen.told {
+                let response = match &seen.response {
                     None if seen.taken => "no response".to_string(),
                     None => "not received".to_string(),
                     Some((refused, values)) => {
@@ -110,7 +111,7 @@ impl ClientHistory {
                     if before.is_empty() { String::new() } else { format!(", after {}", before.join(" ")) };
                 let _ = writeln!(
                     out,
-                    "  #{number} client.{client}: {}({}) -> {told}{order}",
+                    "  #{number} client.{client}: {}({}) -> {response}{order}",
                     call.request,
                     args.join(", ")
                 );

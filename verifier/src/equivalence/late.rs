@@ -23,9 +23,9 @@ pub fn late(p: &Protocol) -> Option<Protocol> {
         }
         let columns = p.relation(*rel).columns.iter().zip(args).filter(|(_, arg)| arg.is_some());
         let columns: Vec<&Column> = columns.map(|(column, _)| column).collect();
-        let told = names.variables(columns.iter().map(|column| &*column.name)).into_iter().zip(columns);
-        let told = told.map(|(name, column)| Column { name, lattice: None, ..column.clone() });
-        let columns: Vec<Column> = told.collect();
+        let named = names.variables(columns.iter().map(|column| &*column.name)).into_iter().zip(columns);
+        let named = named.map(|(name, column)| Column { name, lattice: None, ..column.clone() });
+        let columns: Vec<Column> = named.collect();
         out.relations.push(Relation {
             name: names.declare("forgotten"),
             docs: Vec::new(),

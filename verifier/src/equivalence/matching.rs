@@ -7,8 +7,8 @@ use super::history::{ClientHistory, holds_id};
 use super::walk::{ROOM, SETTLING, Uniform, unchanged, walk};
 use crate::explore::search::{Decision, guided};
 use crate::explore::{Options, Order};
+use crate::model::{Move, Moved, State, World};
 use crate::random::Rng;
-use crate::world::{Move, Moved, State, World};
 use rustc_hash::FxHashMap;
 
 /// The number of random walks before the exhaustive search. `IDLE` limits a walk's moves without a change of the
@@ -39,7 +39,7 @@ fn may_become(
     crashes: bool,
 ) -> bool {
     here.0.iter().zip(&goal.0).all(|(here, goal)| {
-        let response_fits = match (&here.told, &goal.told) {
+        let response_fits = match (&here.response, &goal.response) {
             (None, _) => true,
             (Some(_), None) => !complete || crashes,
             (Some(a), Some(b)) => !exact || crashes || a == b,
@@ -57,7 +57,8 @@ pub fn find(
     budget: usize,
 ) -> (Matched, usize) {
     // Ids are numbered by their order in all responses, so they can be compared only at the end.
-    let exact = !goal.0.iter().filter_map(|s| s.told.as_ref()).flat_map(|(_, values)| values).any(holds_id);
+    let exact =
+        !goal.0.iter().filter_map(|s| s.response.as_ref()).flat_map(|(_, values)| values).any(holds_id);
     let full = budget.saturating_mul(ROWS_A_STATE).saturating_add(world.kept() + ROOM);
     let (mut known, mut result, mut examined) = (FxHashMap::default(), Matched::Never, 0);
     let mut examine = |world: &mut World, state: &State| {
@@ -82,10 +83,10 @@ pub fn find(
     for number in 0..WALKS {
         // A run of hundreds of moves always has its crash early, unless crashes are rare.
         let crash_within = [None, Some(100), Some(20), Some(6)][number as usize % 4];
-        let (uniform, mut dice) =
+        let (uniform, mut rng) =
             (Uniform::guided(crash_within, IDLE, &mut guide), Rng::part(seed, 100 + number));
         is_over =
-            is_over || uniform.run(world, &Effects::NONE, &mut dice, &mut 0).end == super::walk::End::Stopped;
+            is_over || uniform.run(world, &Effects::NONE, &mut rng, &mut 0).end == super::walk::End::Stopped;
     }
     let options = Options { order: Order::Depth, max_states: budget, ..Options::default() };
     let is_cut = !is_over && guided(world, options, first, usize::MAX, &mut guide).0.stopped.is_some();

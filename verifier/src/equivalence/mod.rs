@@ -19,9 +19,9 @@
 //! | `settle` | one for each sequence of steps, with its state | all in which each step settles | proved for those runs |
 //! | `statistical` | random, on a `timed` schedule | a sample | likely |
 //!
-//! [`check`] applies these methods to many scopes within a budget, following a table of stages.
+//! [`comparison`] applies these methods to many scopes within a budget, following a table of stages.
 
-pub mod check;
+pub mod comparison;
 pub mod describe;
 mod effects;
 mod exhaustive;
@@ -42,8 +42,8 @@ mod walk;
 pub use exhaustive::{Permitted, all_orders, exhaustive};
 
 use crate::interp::MAX_DERIVATIONS;
-use crate::world::local::SEEDS;
-use crate::world::{Move, Scope, SetupError, System, World};
+use crate::model::local::SEEDS;
+use crate::model::{Move, Scope, SetupError, System, World};
 use history::ClientHistory;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -83,11 +83,11 @@ pub struct Difference {
     /// The history, as text.
     pub history: String,
     /// The requests and responses, with the responses that the original could give.
-    pub talk: String,
+    pub client_view: String,
     /// The run of the new protocol.
     pub moves: Vec<Move>,
     /// The moves, as text.
-    pub story: String,
+    pub steps_text: String,
 }
 
 impl Difference {
@@ -104,8 +104,8 @@ impl Difference {
         Difference {
             complete,
             history: ClientHistory::of(derived, derived.history(last.history)).describe(derived),
-            talk: describe::conversation(derived, name, &moves, complete, permitted, sampled),
-            story: derived.describe_moves(&moves),
+            client_view: describe::conversation(derived, name, &moves, complete, permitted, sampled),
+            steps_text: derived.describe_moves(&moves),
             moves,
         }
     }
@@ -115,16 +115,17 @@ impl Difference {
         Difference {
             complete: false,
             history: format!("  a rule fails: {message}"),
-            talk: format!("  a rule of `{}` fails: {message}\n", derived.system.protocol.name),
-            story: derived.describe_moves(&moves),
+            client_view: format!("  a rule of `{}` fails: {message}\n", derived.system.protocol.name),
+            steps_text: derived.describe_moves(&moves),
             moves,
         }
     }
 
-    /// Truncates `story` to its last 80 lines.
+    /// Truncates `steps_text` to its last 80 lines.
     fn shortened(mut self) -> Difference {
-        if let Some(skipped @ 1..) = self.story.lines().count().checked_sub(80) {
-            self.story = format!("  …\n{}\n", Vec::from_iter(self.story.lines().skip(skipped)).join("\n"));
+        if let Some(skipped @ 1..) = self.steps_text.lines().count().checked_sub(80) {
+            self.steps_text =
+                format!("  …\n{}\n", Vec::from_iter(self.steps_text.lines().skip(skipped)).join("\n"));
         }
         self
     }
@@ -133,8 +134,8 @@ impl Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.complete { "complete history" } else { "history" };
-        writeln!(f, "the original cannot produce this {kind}:\n{}", self.talk)?;
-        write!(f, "steps that lead to it:\n{}", self.story)
+        writeln!(f, "the original cannot produce this {kind}:\n{}", self.client_view)?;
+        write!(f, "steps that lead to it:\n{}", self.steps_text)
     }
 }
 
@@ -182,7 +183,7 @@ pub struct Compared {
     /// Distinct histories of the new protocol that were compared: all, and complete ones.
     pub histories: (usize, usize),
     /// A request to which the original may give two different responses. Clients may then observe which arrives first.
-    pub contradicts: Option<String>,
+    pub ambiguous_request: Option<String>,
     /// The requests that have a response in a complete history of the new protocol. The value is true if some response
     /// was not a refusal.
     pub answered: BTreeMap<String, bool>,
@@ -192,8 +193,8 @@ pub struct Compared {
     pub answerable: BTreeMap<String, bool>,
     /// Whether the original, and the new protocol, had too many states.
     pub open: [bool; 2],
-    /// The cost in moves. A macro-step that an engine had to run counts as [`STEP`](crate::world::STEP).
-    pub looked: usize,
+    /// The cost in moves. A macro-step that an engine had to run counts as [`STEP`](crate::model::STEP).
+    pub cost: usize,
     /// Histories of random runs that were neither found in the original, nor ruled out.
     pub undecided: usize,
 }

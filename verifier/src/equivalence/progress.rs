@@ -13,7 +13,7 @@ thread_local! {
     static POSITION: RefCell<Option<Arc<Mutex<String>>>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`, and calls `report` every five seconds with the progress of the [comparison](super::check) that it runs.
+/// Runs `work`, and calls `report` every five seconds with the progress of the [comparison](super::comparison) that it runs.
 pub fn watch<T>(report: impl Fn(String) + Send, work: impl FnOnce() -> T) -> T {
     let (position, began) = (Arc::new(Mutex::new("preparing".to_string())), Instant::now());
     let outer = POSITION.replace(Some(position.clone()));

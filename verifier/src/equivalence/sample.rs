@@ -9,8 +9,8 @@ use super::walk::Uniform;
 use super::{Budget, Compared, Difference, Pair, Verdict, Worlds};
 use crate::explore::Options;
 use crate::explore::search::{Decision, search};
+use crate::model::{History, Move, Moved, STEP, SetupError, State, World};
 use crate::random::Rng;
-use crate::world::{History, Move, Moved, STEP, SetupError, State, World};
 use std::collections::BTreeSet;
 
 pub use super::walk::settled;
@@ -105,8 +105,8 @@ pub fn some_orders(Worlds { base, derived }: &mut Worlds, runs: Runs, budget: Bu
             }
         }
     }
-    compared.contradicts = base.contradicted.clone();
-    compared.looked =
+    compared.ambiguous_request = base.ambiguous_request.clone();
+    compared.cost =
         compared.states.0 + compared.states.1 + STEP * (base.effort().0 + derived.effort().0 - steps);
     compared
 }
@@ -114,5 +114,5 @@ pub fn some_orders(Worlds { base, derived }: &mut Worlds, runs: Runs, budget: Bu
 /// The shortest path to a state with a history, or to the end of a complete run with it.
 pub fn path_to(world: &mut World, history: &History, complete: bool, max_states: usize) -> Vec<Move> {
     let options = Options { ends: complete, goal: Some(history.clone()), ..options(max_states) };
-    search(world, &options).way.unwrap_or_default()
+    search(world, &options).path.unwrap_or_default()
 }

@@ -8,18 +8,18 @@
 //!
 //! The loss of in-flight work in a crash is visible only if the protocol has made enough progress first: a crash
 //! before the only election leaves every client waiting, in the original too. A crash is therefore delayed until
-//! the timers that cannot fire after it have fired ([`Scope::anew`]).
+//! the timers that cannot fire after it have fired ([`Scope::limits_after_crash`]).
 //!
 //! Fault profiles are computed from the program alone: the timers that are needed to answer requests
 //! ([`required_timers`]), plus the other timers one at a time, before and after a crash of each role.
 
 use super::Worlds;
-use super::check::Options;
+use super::comparison::Options;
 use super::exhaustive::Histories;
+use crate::model::sizes::takes;
+pub use crate::model::sizes::{counted, layout, timers};
+use crate::model::{Scope, SetupError};
 use crate::workload::Call;
-use crate::world::sizes::takes;
-pub use crate::world::sizes::{counted, layout, timers};
-use crate::world::{Scope, SetupError};
 use anabranch_lang::ir::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,14 +30,14 @@ pub type Firings = BTreeMap<String, u32>;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FaultProfile {
     /// The role whose nodes crash, including its parts. `None` means any role.
-    pub frail: Option<String>,
+    pub crashing_role: Option<String>,
     /// Whether nodes crash only while nothing is in flight. This keeps the state space small, and still tests what
     /// a node must persist.
-    pub still: bool,
+    pub quiescent_crashes: bool,
     /// Maximum number of rows that fire for each timer. Timers that are not listed are unlimited.
     pub firings: Firings,
     /// The limits that apply after a crash.
-    pub anew: Firings,
+    pub limits_after_crash: Firings,
 }
 
 /// The instance counts to try, as far as `require` permits them. Counts that `options` specifies are kept.
@@ -99,11 +99,11 @@ struct Fate {
 
 fn fate(worlds: &mut Worlds, call: &Call, firings: &Firings, states: usize) -> Result<Fate, SetupError> {
     let clients = vec![vec![call.clone()]];
-    let scope = Scope { clients, limits: firings.clone(), unhurried: true, ..Scope::default() };
+    let scope = Scope { clients, limits: firings.clone(), slow_clients: true, ..Scope::default() };
     worlds.again(&scope)?;
     let report = Histories::of(&mut worlds.base, states).report;
-    let open = report.complete.iter().flat_map(|h| &h.0).any(|o| o.told.is_none() && !o.unknown);
-    let answered = report.histories.iter().flat_map(|h| &h.0).any(|o| o.told.is_some());
+    let open = report.complete.iter().flat_map(|h| &h.0).any(|o| o.response.is_none() && !o.unknown);
+    let answered = report.histories.iter().flat_map(|h| &h.0).any(|o| o.response.is_some());
     Ok(Fate { waits: report.stopped.is_none().then_some(open), answered })
 }
 
@@ -169,8 +169,8 @@ fn few(timers: &BTreeSet<String>, needed: &BTreeSet<String>) -> Vec<BTreeSet<Str
 impl FaultProfile {
     /// The maximum total number of timer rows that fire, or `usize::MAX` if timers fire freely.
     pub fn weight(&self, options: &Options) -> usize {
-        let free = self.firings.len() == options.limits.len() && self.anew.is_empty();
-        let all = self.firings.values().chain(self.anew.values()).sum::<u32>() as usize;
+        let free = self.firings.len() == options.limits.len() && self.limits_after_crash.is_empty();
+        let all = self.firings.values().chain(self.limits_after_crash.values()).sum::<u32>() as usize;
         if free { usize::MAX } else { all }
     }
 }
@@ -203,15 +203,17 @@ pub fn fault_profiles(
     afters.push(only(&|_| true));
     let roles = base.roles.iter().filter(|r| r.part_of.is_none()).map(|r| r.name.clone());
     let roles: Vec<String> = roles.collect();
-    let rough = |anew: &Firings, role: &String| FaultProfile {
-        frail: Some(role.clone()),
+    let with_crash = |limits_after_crash: &Firings, role: &String| FaultProfile {
+        crashing_role: Some(role.clone()),
         firings: plus(&[]),
-        anew: anew.clone(),
-        still: false,
+        limits_after_crash: limits_after_crash.clone(),
+        quiescent_crashes: false,
     };
-    let rough = &rough;
-    let mut roughs: Vec<FaultProfile> =
-        afters.iter().flat_map(|anew| roles.iter().map(move |role| rough(anew, role))).collect();
+    let with_crash = &with_crash;
+    let mut roughs: Vec<FaultProfile> = afters
+        .iter()
+        .flat_map(|limits_after_crash| roles.iter().map(move |role| with_crash(limits_after_crash, role)))
+        .collect();
     if ends {
         calms.insert(0, free.clone());
         roughs.insert(0, free);

@@ -1,6 +1,6 @@
 //! Chooses the shapes of the scripts on which two protocols are compared. Short scripts cover each request and pair.
 
-use super::check::Options;
+use super::comparison::Options;
 use crate::random::Rng;
 use crate::workload::script::Script;
 use crate::workload::{Call, Requests};
@@ -102,9 +102,9 @@ pub fn ending_with(kinds: usize, unanswered: &[usize]) -> Vec<Template> {
 }
 
 /// Generates a random template.
-pub fn any(options: &Options, dice: &mut Rng) -> Template {
-    let (requests, clients) = (dice.within(2, 4), dice.within(1, 2));
-    let (crashes, timers) = (dice.below(2) as u32, dice.below(2) as u32);
+pub fn any(options: &Options, rng: &mut Rng) -> Template {
+    let (requests, clients) = (rng.within(2, 4), rng.within(1, 2));
+    let (crashes, timers) = (rng.below(2) as u32, rng.below(2) as u32);
     Template { first: [None; 3], requests, clients, crashes, timers, apart: None }.fixed(options)
 }
 
@@ -118,17 +118,17 @@ pub fn script(
     plan: Template,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Vec<Vec<Call>> {
-    let (all, requests) = (requests, requests.some(dice));
+    let (all, requests) = (requests, requests.some(rng));
     let mut script = Script::new(plan.clients, 60);
     for number in 0..plan.requests {
         let kind = plan.first.get(number).copied().flatten();
         let before = script.first(number % plan.clients).and_then(|call| call.args.first().cloned());
-        script.ask(&requests, kind, layout, roles, dice, |args, dice| {
+        script.ask(&requests, kind, layout, roles, rng, |args, rng| {
             let (Some(bit), 1, Some(kind), Some(before)) = (plan.apart, number, kind, before) else { return };
             let partition = |key: &Value| (key.route() >> bit) & 1;
-            let mut keys = (0..16).map(|_| all.one(kind, dice, 1).args.remove(0));
+            let mut keys = (0..16).map(|_| all.one(kind, rng, 1).args.remove(0));
             args[0] = keys.find(|key| partition(key) != partition(&before)).unwrap_or(before.clone());
         });
     }

@@ -1,17 +1,17 @@
 //! Runs a protocol one step at a time. A step is a request or a timer firing, and *settles* when no message is left in
 //! flight.
 //!
-//! [`Runner::run`] takes one random schedule, and [`Runner::ways`] takes all. Both report what [`observe`] sees.
+//! [`Runner::run`] takes one random schedule, and [`Runner::variants`] takes all. Both report what [`observe`] sees.
 
 mod observe;
 
 pub(super) use observe::{Aspect, Observation, Observer};
 
 use crate::engine::Row;
+use crate::model::local::{Step as MacroStep, StepInput};
+use crate::model::{STEP, World};
 use crate::random::Rng;
 use crate::workload::{BEGIN_MS, Call};
-use crate::world::local::{Given2, Step as MacroStep};
-use crate::world::{STEP, World};
 use anabranch_core::id::Id;
 use anabranch_lang::ir;
 use rustc_hash::FxHashSet;
@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 /// A step that takes more macro-steps than this does not settle.
 const MACRO_STEPS: usize = 1000;
-/// The most states that [`Runner::ways`] visits, the most inputs of one node, and the most variants of one tick.
+/// The most states that [`Runner::variants`] visits, the most inputs of one node, and the most variants of one tick.
 const STATES: usize = 5000;
 const INPUTS: usize = 8;
 const VARIANTS: u32 = 128;
@@ -78,7 +78,7 @@ pub(super) struct State {
 pub(super) struct Runner<'a> {
     pub world: &'a mut World,
     pub observer: &'a Observer,
-    /// The cost so far, as in [`Compared::looked`](super::Compared::looked).
+    /// The cost so far, as in [`Compared::cost`](super::Compared::cost).
     pub cost: usize,
 }
 
@@ -104,7 +104,7 @@ impl Runner<'_> {
         let mut first = std::mem::take(&mut state.inputs);
         for _ in 0..MACRO_STEPS {
             state.inputs.retain(|input| has_copies || !input.is_optional);
-            let starting = (0..).zip(&state.locals).find(|(_, local)| self.world.restless(**local));
+            let starting = (0..).zip(&state.locals).find(|(_, local)| self.world.has_tick_due(**local));
             let (node, facts) = match (starting, state.inputs.len()) {
                 _ if state.has_stopped => return Some(self.observer.observe(self.world, state)),
                 (Some((node, _)), _) => (node, Vec::new()),
@@ -131,11 +131,11 @@ impl Runner<'_> {
     }
 
     /// What the last step of a sequence may show, in all orders and batches of messages. `None` if there are too many.
-    pub fn ways(&mut self, steps: &[Step]) -> Option<Vec<Observation>> {
-        let (mut states, mut ways, mut visited) = (vec![self.first()], Vec::new(), FxHashSet::default());
+    pub fn variants(&mut self, steps: &[Step]) -> Option<Vec<Observation>> {
+        let (mut states, mut variants, mut visited) = (vec![self.first()], Vec::new(), FxHashSet::default());
         for step in steps {
             let mut open = Vec::from_iter(states.drain(..).map(|state| self.begin(&state, step)));
-            ways.clear();
+            variants.clear();
             while let Some(mut state) = open.pop() {
                 state.inputs.sort_unstable();
                 if !visited.insert(state.clone()) {
@@ -144,18 +144,18 @@ impl Runner<'_> {
                 if visited.len() > STATES {
                     return None;
                 }
-                let is_starting = state.locals.iter().any(|local| self.world.restless(*local));
+                let is_starting = state.locals.iter().any(|local| self.world.has_tick_due(*local));
                 if !state.has_stopped {
                     self.successors(&state, &mut open)?;
                 }
                 if state.has_stopped || !is_starting && state.inputs.iter().all(|input| input.is_optional) {
                     let (state, seen) = self.observer.observe(self.world, state);
                     states.push(state);
-                    ways.push(seen);
+                    variants.push(seen);
                 }
             }
         }
-        Some(ways)
+        Some(variants)
     }
 
     /// Adds the states after each batch of inputs that a node may take next.
@@ -165,7 +165,7 @@ impl Runner<'_> {
             let batches = match self.world.starts_alone(node as usize, *local) {
                 true => 0..1,
                 false => {
-                    usize::from(!self.world.restless(*local))
+                    usize::from(!self.world.has_tick_due(*local))
                         ..(own.len() <= INPUTS).then(|| 1 << own.len())?
                 }
             };
@@ -245,7 +245,7 @@ impl Runner<'_> {
         let (world, node) = (&mut *self.world, node as usize);
         let runs = world.effort().0;
         let step =
-            world.step(&Given2 { local: state.locals[node], facts, choice, now_ms: state.now_ms, salt });
+            world.step(&StepInput { local: state.locals[node], facts, choice, now_ms: state.now_ms, salt });
         self.cost += 1 + STEP * (world.effort().0 - runs);
         let Ok(next) = step.next else {
             state.has_stopped = true;

@@ -6,7 +6,7 @@
 
 use super::history::ClientHistory;
 use super::sample::settled;
-use crate::world::{Move, State, World};
+use crate::model::{Move, State, World};
 
 /// Replays `moves`, skipping those that are impossible. Returns the moves that were made, and the final state.
 pub fn replay(world: &mut World, moves: &[Move]) -> (Vec<Move>, State) {

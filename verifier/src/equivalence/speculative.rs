@@ -4,9 +4,9 @@
 use super::history::{ClientHistory, ClientOperation, named};
 use super::matching::{Matched, find};
 use crate::interp::MAX_DERIVATIONS;
+use crate::model::{Scope, SetupError, System, World};
 use crate::sim::{self, End, Faults, Kind, Outcome, Runtime, Shape, Tester, Workload};
 use crate::workload::Call;
-use crate::world::{Scope, SetupError, System, World};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Requests per run. With more, the model checker has too many states.
@@ -44,11 +44,11 @@ pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Re
     let (clients, requests, span_us) = (2, REQUESTS, 40_000);
     let shape = Shape { clients, requests, span_us, faults, speculates: true, runtime, ..Shape::default() };
     let workload = Workload::random(tester.protocol, tester.layout.clone());
-    let (mut came, mut known) = (Speculated::default(), BTreeSet::new());
+    let (mut result, mut known) = (Speculated::default(), BTreeSet::new());
     for seed in 0..seeds {
         let outcome = tester.run(&tester.plan(&shape, &workload, seed));
         if let Some(violation) = &outcome.violation {
-            came.wrong = Some(format!("seed {seed}: {violation}"));
+            result.wrong = Some(format!("seed {seed}: {violation}"));
             break;
         }
         // A fenced node restarts, which counts as a crash.
@@ -65,12 +65,12 @@ pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Re
         world.again(scope(tester, &outcome, crashes as u32))?;
         match find(&mut world, &shown, false, seed, STATES).0 {
             Matched::Yes => {
-                came.matched += 1;
-                came.undone += usize::from(outcome.undone > 0);
+                result.matched += 1;
+                result.undone += usize::from(outcome.undone > 0);
             }
-            Matched::NotFound => came.open += 1,
+            Matched::NotFound => result.open += 1,
             Matched::Never => {
-                came.wrong = Some(format!(
+                result.wrong = Some(format!(
                     "seed {seed}: under group commit no client sees this history:\n{}",
                     shown.describe(&world)
                 ));
@@ -78,7 +78,7 @@ pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Re
             }
         }
     }
-    Ok(came)
+    Ok(result)
 }
 
 /// Builds the scope for a run. Each request gets its own client, because the history already records their order.
@@ -107,14 +107,14 @@ fn shown(tester: &Tester, world: &World, outcome: &Outcome) -> ClientHistory {
             matches!(other.end, End::Ok(_)) && other.ended_us < call.invoked_us
         };
         let after = outcome.calls.iter().enumerate().filter(before).fold(0, |bits, (i, _)| bits | 1 << i);
-        let told = match &call.end {
+        let response = match &call.end {
             End::Ok(reply) => {
                 let columns = tester.shapes.reply(call.tag, reply);
                 Some((false, columns.iter().map(|value| named(world, value, &mut ids)).collect()))
             }
             _ => None,
         };
-        ClientOperation { told, taken: true, waits: false, after }
+        ClientOperation { response, taken: true, waits: false, after }
     });
     ClientHistory(seen.collect())
 }

@@ -15,10 +15,10 @@ use super::effects::{self, Effects};
 use super::timed::{self, Faults, Profile};
 use super::walk::{End, Run};
 use super::{Difference, Worlds};
+use crate::model::local::SEEDS;
+use crate::model::{Scope, SetupError, World};
 use crate::random::Rng;
 use crate::workload::Call;
-use crate::world::local::SEEDS;
-use crate::world::{Scope, SetupError, World};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs of the original before a difference is reported. [`LEAST`] suffice if more would take over [`STEPS`] macro-steps.
@@ -49,7 +49,7 @@ pub(super) struct Outcome {
     pub effects: BTreeSet<String>,
     /// The difference, if any, and the number of runs of the original that it was compared with.
     pub different: Option<(Difference, Aspect, usize)>,
-    pub looked: usize,
+    pub cost: usize,
 }
 
 /// The aspect in which two runs are compared.
@@ -63,9 +63,9 @@ pub(super) enum Aspect {
 pub(super) fn single(
     worlds: &mut Worlds,
     profile: Profile<'_>,
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Result<Outcome, SetupError> {
-    Sample { profile, ..Sample::default() }.compare(worlds, 0, dice)
+    Sample { profile, ..Sample::default() }.compare(worlds, 0, rng)
 }
 
 /// Compares runs of concurrent clients: at least one, and more while `budget` lasts. With `warm`, the clients start after the
@@ -76,7 +76,7 @@ pub(super) fn concurrent(
     effects: &Effects,
     warm: bool,
     budget: usize,
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Result<Outcome, SetupError> {
     timed::prepare(&mut worlds.derived, clients, 0, false)?;
     let (longest, start) =
@@ -87,7 +87,7 @@ pub(super) fn concurrent(
     serial_orders(&mut Vec::from_iter(clients.iter().map(Vec::len)), &mut Vec::new(), &mut orders);
     let unpredictable = orders.len() > ORDERS;
     Sample { profile, concurrent: true, orders, unpredictable, ..Sample::default() }
-        .compare(worlds, budget, dice)
+        .compare(worlds, budget, rng)
 }
 
 /// Adds the interleavings of the requests that clients have `left`, but at most one more than [`ORDERS`].
@@ -129,18 +129,18 @@ struct Sample<'a> {
 }
 
 impl Sample<'_> {
-    fn compare(mut self, worlds: &mut Worlds, budget: usize, dice: &mut Rng) -> Result<Outcome, SetupError> {
+    fn compare(mut self, worlds: &mut Worlds, budget: usize, rng: &mut Rng) -> Result<Outcome, SetupError> {
         let (mut outcome, mut seen) = (Outcome::default(), Vec::<Run>::new());
-        while seen.is_empty() || seen.len() < RACES && outcome.looked < budget {
-            let mut same_delays = dice.clone();
-            let ours = timed::run(&mut worlds.derived, &self.profile, dice, &mut outcome.looked);
+        while seen.is_empty() || seen.len() < RACES && outcome.cost < budget {
+            let mut same_delays = rng.clone();
+            let ours = timed::run(&mut worlds.derived, &self.profile, rng, &mut outcome.cost);
             // Protocols that send the same messages then have the same run, however many results are possible.
             if seen.is_empty() && self.concurrent && ours.end != End::Stopped {
                 self.usual.push(timed::run(
                     &mut worlds.base,
                     &self.profile,
                     &mut same_delays,
-                    &mut outcome.looked,
+                    &mut outcome.cost,
                 ));
             }
             let history = worlds.derived.history(ours.state.history).clone();
@@ -148,14 +148,14 @@ impl Sample<'_> {
             for aspect in Vec::from_iter(
                 aspects.filter(|aspect| !seen.iter().any(|run| self.alike(run, &ours, *aspect))),
             ) {
-                match self.judge(worlds, &ours, aspect, dice, &mut outcome.looked)? {
+                match self.judge(worlds, &ours, aspect, rng, &mut outcome.cost)? {
                     Finding::Alike if aspect == Aspect::Effects => {
                         outcome.effects.extend(ours.emitted.iter().map(|(name, _)| name.clone()));
                     }
                     Finding::Alike if self.concurrent && matches!(ours.end, End::Halted(_)) => break,
                     Finding::Alike => {
                         outcome.compared +=
-                            usize::from(history.0.iter().any(|operation| operation.told.is_some()));
+                            usize::from(history.0.iter().any(|operation| operation.response.is_some()));
                         worlds.derived.answered_in(&history, &mut outcome.answered);
                     }
                     Finding::Undecided => {
@@ -184,7 +184,9 @@ impl Sample<'_> {
             (.., Aspect::Effects) => a.emitted == b.emitted,
             // With faults, a single client may get stuck at any request.
             (End::Idle, End::Idle, _) if !self.concurrent => true,
-            _ => a.end == b.end && a.history.0.iter().zip(&b.history.0).all(|(a, b)| a.told == b.told),
+            _ => {
+                a.end == b.end && a.history.0.iter().zip(&b.history.0).all(|(a, b)| a.response == b.response)
+            }
         }
     }
 
@@ -214,12 +216,15 @@ impl Sample<'_> {
     }
 
     /// The schedule of a run of the original, and whether it is harsh.
-    fn schedule(&self, number: usize, dice: &mut Rng) -> (Profile<'_>, bool) {
-        let usual = Profile { rough: self.concurrent && !number.is_multiple_of(4), ..self.profile.clone() };
+    fn schedule(&self, number: usize, rng: &mut Rng) -> (Profile<'_>, bool) {
+        let usual = Profile {
+            late_and_batched: self.concurrent && !number.is_multiple_of(4),
+            ..self.profile.clone()
+        };
         match number % 4 {
             // Slow links. Pauses may also hit other instances in the original than in the new protocol.
             3 if self.concurrent || !usual.pauses.is_empty() => {
-                (Profile { seed: dice.word(), calm: usual.start + 2 * usual.longest, ..usual }, true)
+                (Profile { seed: rng.word(), calm: usual.start + 2 * usual.longest, ..usual }, true)
             }
             // After a crash, a client retries more often where the response has a longer path.
             1 if usual.crash.is_some() => (Profile { eager: true, ..usual }, true),
@@ -233,12 +238,12 @@ impl Sample<'_> {
         Worlds { base, derived }: &mut Worlds,
         ours: &Run,
         aspect: Aspect,
-        dice: &mut Rng,
-        looked: &mut usize,
+        rng: &mut Rng,
+        cost: &mut usize,
     ) -> Result<Finding, SetupError> {
         // A client's timeout has too many valid outcomes, and refusals during a pause depend on which node times out
         // first.
-        let is_refused = ours.history.0.iter().any(|operation| matches!(operation.told, Some((true, _))));
+        let is_refused = ours.history.0.iter().any(|operation| matches!(operation.response, Some((true, _))));
         let has_timeout = ours.end == End::Complete && !ours.is_answered();
         if ours.end == End::Stopped
             || has_timeout
@@ -249,7 +254,7 @@ impl Sample<'_> {
         while !self.has(ours, aspect)
             && let serial @ Some(_) = self.orders.pop()
         {
-            let run = timed::run(base, &Profile { serial, ..self.profile.clone() }, dice, looked);
+            let run = timed::run(base, &Profile { serial, ..self.profile.clone() }, rng, cost);
             self.unpredictable |= run.end == End::Stopped;
             self.reference.push(run);
         }
@@ -261,7 +266,7 @@ impl Sample<'_> {
             if is_stopped
                 || may_give_up
                     && (!self.is_predictable(ours, aspect)
-                        || runs == FIRST && !self.recurs(derived, ours, aspect, dice, looked))
+                        || runs == FIRST && !self.recurs(derived, ours, aspect, rng, cost))
             {
                 return Ok(Finding::Undecided);
             }
@@ -269,8 +274,8 @@ impl Sample<'_> {
             if (runs == FIRST || self.concurrent) && base.seeded() && base.scope.seeds < SEEDS {
                 base.again(Scope { seeds: SEEDS, ..base.scope.clone() })?;
             }
-            let (profile, is_harsh) = self.schedule(runs, dice);
-            let run = timed::run(base, &profile, dice, looked);
+            let (profile, is_harsh) = self.schedule(runs, rng);
+            let run = timed::run(base, &profile, rng, cost);
             match () {
                 () if is_harsh => self.harsh.push(run),
                 () if self.reference.is_empty() && run.is_answered() => self.reference.push(run),
@@ -281,7 +286,7 @@ impl Sample<'_> {
         let is_certain = runs >= LEAST
             && !self.reference.is_empty()
             && self.is_predictable(ours, aspect)
-            && (!is_halted || !self.concurrent && self.recurs(derived, ours, aspect, dice, looked));
+            && (!is_halted || !self.concurrent && self.recurs(derived, ours, aspect, rng, cost));
         Ok(match () {
             () if self.has(ours, aspect) => Finding::Alike,
             () if is_certain => Finding::Different(runs),
@@ -295,12 +300,12 @@ impl Sample<'_> {
         derived: &mut World,
         ours: &Run,
         aspect: Aspect,
-        dice: &mut Rng,
-        looked: &mut usize,
+        rng: &mut Rng,
+        cost: &mut usize,
     ) -> bool {
         let (profile, most) = (Profile { lenient: true, ..self.profile.clone() }, derived.effort().0 + STEPS);
         let factor = 1 + usize::from(self.concurrent);
-        let next = || (derived.effort().0 < most).then(|| timed::run(derived, &profile, dice, looked));
+        let next = || (derived.effort().0 < most).then(|| timed::run(derived, &profile, rng, cost));
         let counts = |run: &Run| match self.concurrent {
             true => run.end != End::Stopped && !self.has(run, aspect),
             false => self.alike(run, ours, aspect),

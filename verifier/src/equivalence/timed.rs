@@ -8,12 +8,12 @@
 
 use super::effects::Effects;
 use super::walk::{End, Run, Scheduler, walk};
-use crate::draw::hash;
 use crate::durations::first_ms;
+use crate::model::state::Flight;
+use crate::model::{Message, Move, Moved, Operation, Scope, SetupError, State, World};
 use crate::random::Rng;
+use crate::tick_values::hash;
 use crate::workload::Call;
-use crate::world::state::Flight;
-use crate::world::{Message, Move, Moved, Operation, Scope, SetupError, State, World};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{self, RelId, RelationKind, RoleId};
 use rustc_hash::FxHashMap;
@@ -72,7 +72,7 @@ pub(super) struct Profile<'a> {
     /// Clients may retry at once.
     pub eager: bool,
     /// Some messages are late, and a tick may take several.
-    pub rough: bool,
+    pub late_and_batched: bool,
     /// See [`LENIENCE`].
     pub lenient: bool,
     /// The effects to record. If there are any, a run continues after the last response.
@@ -94,19 +94,19 @@ impl Profile<'_> {
         longest: usize,
         faults: Faults,
         redundant: &[u64],
-        dice: &mut Rng,
+        rng: &mut Rng,
     ) -> Profile<'static> {
-        let (delays, nodes) = (matches!(faults, Faults::Delays | Faults::Any), base.seats.len());
-        let crash = (instance(base, dice.below(nodes) as u32), dice.within(1, 2 * base.calls[0].len() - 1));
-        let mut pauses = Vec::from_iter(redundant.iter().copied().filter(|_| dice.percent(95)));
+        let (delays, nodes) = (matches!(faults, Faults::Delays | Faults::Any), base.positions.len());
+        let crash = (instance(base, rng.below(nodes) as u32), rng.within(1, 2 * base.calls[0].len() - 1));
+        let mut pauses = Vec::from_iter(redundant.iter().copied().filter(|_| rng.percent(95)));
         // Sometimes pause an instance that is needed, so that the others time out.
-        if delays && redundant.is_empty() && dice.percent(25) {
-            pauses.push(role(base, dice.below(nodes) as u32));
+        if delays && redundant.is_empty() && rng.percent(25) {
+            pauses.push(role(base, rng.below(nodes) as u32));
         }
-        let calm = if delays && pauses.is_empty() && dice.percent(40) { dice.below(2 * longest) } else { 0 };
-        let seed = dice.word();
+        let calm = if delays && pauses.is_empty() && rng.percent(40) { rng.below(2 * longest) } else { 0 };
+        let seed = rng.word();
         let crashes = faults == Faults::Loss
-            || faults == Faults::Any && dice.percent(if pauses.is_empty() { 70 } else { 20 });
+            || faults == Faults::Any && rng.percent(if pauses.is_empty() { 70 } else { 20 });
         Profile { seed, longest, faults, calm, crash: crashes.then_some(crash), pauses, ..Profile::default() }
     }
 }
@@ -118,14 +118,14 @@ pub(super) fn prepare(
     pause: u64,
     may_crash: bool,
 ) -> Result<usize, SetupError> {
-    let (clients, crashes, [timers, repeats, hasty]) =
+    let (clients, crashes, [timers, repeats, early_repeats]) =
         (clients.to_vec(), u32::from(may_crash), [UNLIMITED; 3]);
     world.again(Scope {
         clients,
         crashes,
         timers,
         repeats,
-        hasty,
+        early_repeats,
         pause,
         histories: true,
         ..Scope::default()
@@ -137,22 +137,23 @@ pub(super) fn prepare(
 
 /// One run of a prepared world. It is [complete](End::Complete) if no client waits, and [idle](End::Idle) if one waits
 /// forever.
-pub(super) fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Rng, looked: &mut usize) -> Run {
-    Timed::run(world, profile, dice, looked).0
+pub(super) fn run(world: &mut World, profile: &Profile<'_>, rng: &mut Rng, cost: &mut usize) -> Run {
+    Timed::run(world, profile, rng, cost).0
 }
 
 /// The roles in which one instance can be paused while the original still answers `calls`.
 pub(super) fn redundant_roles(
     base: &mut World,
     calls: Vec<Call>,
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Result<Vec<u64>, SetupError> {
     let longest = prepare(base, &[calls], 0, false)?;
-    let replicas = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
+    let replicas =
+        (0..base.positions.len() as u32).filter(|&node| base.positions[node as usize].instance > 0);
     let roles = BTreeSet::from_iter(replicas.map(|node| role(base, node)));
     let is_redundant = |&role: &u64| {
-        let profile = Profile { seed: dice.word(), longest, pauses: vec![role], ..Profile::default() };
-        let (run, stalled) = Timed::run(base, &profile, dice, &mut 0);
+        let profile = Profile { seed: rng.word(), longest, pauses: vec![role], ..Profile::default() };
+        let (run, stalled) = Timed::run(base, &profile, rng, &mut 0);
         !stalled && run.is_answered()
     };
     Ok(roles.into_iter().filter(is_redundant).collect())
@@ -160,7 +161,7 @@ pub(super) fn redundant_roles(
 
 /// An identifier of a node's instance that is the same for all its parts, and in both protocols.
 pub(super) fn instance(world: &World, node: u32) -> u64 {
-    identify(world, node, world.seats[node as usize].instance.into())
+    identify(world, node, world.positions[node as usize].instance.into())
 }
 
 fn role(world: &World, node: u32) -> u64 {
@@ -168,8 +169,8 @@ fn role(world: &World, node: u32) -> u64 {
 }
 
 fn identify(world: &World, node: u32, number: u64) -> u64 {
-    let (seat, p) = (world.seats[node as usize], &world.system.protocol);
-    hash(&[Value::str(&p.role(p.family(RoleId(seat.role.into()))).name)], number)
+    let (position, p) = (world.positions[node as usize], &world.system.protocol);
+    hash(&[Value::str(&p.role(p.family(RoleId(position.role.into()))).name)], number)
 }
 
 /// The duration of a timer, if the relation is one. A row may carry its own.
@@ -191,7 +192,7 @@ fn senders<'a>(world: &'a World, what: &'a Move) -> impl Iterator<Item = u64> + 
         _ => (0, &[][..]),
     };
     let nodes = flights.iter().map(|flight| world.messages.get(flight.message).from);
-    let sender = |from: u32| if (from as usize) < world.seats.len() { instance(world, from) } else { 0 };
+    let sender = |from: u32| if (from as usize) < world.positions.len() { instance(world, from) } else { 0 };
     nodes.map(sender).filter(move |from| *from != own)
 }
 
@@ -228,7 +229,7 @@ impl Pause {
     /// Pauses the busiest instances, excluding those of the previous pause.
     fn begin(&mut self, world: &World, profile: &Profile<'_>, request: usize, now: usize) {
         let busiest = |&of: &u64| {
-            let all = (0..world.seats.len() as u32).filter(|&node| role(world, node) == of);
+            let all = (0..world.positions.len() as u32).filter(|&node| role(world, node) == of);
             let all = all.map(|node| instance(world, node)).filter(|one| !self.previous.contains(one));
             all.max_by_key(|one| (self.load.get(one), Rng::part(profile.seed, *one).word()))
         };
@@ -275,7 +276,7 @@ struct Timed<'a> {
 
 impl Timed<'_> {
     /// Also returns [`Pause::stalled`].
-    fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Rng, looked: &mut usize) -> (Run, bool) {
+    fn run(world: &mut World, profile: &Profile<'_>, rng: &mut Rng, cost: &mut usize) -> (Run, bool) {
         if world.kept() > KEPT {
             world.locals.forget_states();
         }
@@ -283,7 +284,7 @@ impl Timed<'_> {
         let mut timed =
             Timed { profile: profile.clone(), checked: world.facts.all().len(), ..Timed::default() };
         timed.sent = profile.start + timed.think_time(world, 0);
-        let mut run = walk(world, first, &mut timed, profile.effects.unwrap_or(&none), dice, looked);
+        let mut run = walk(world, first, &mut timed, profile.effects.unwrap_or(&none), rng, cost);
         if matches!(run.end, End::Idle | End::Complete) {
             let crashed = run.moves.iter().rposition(Move::is_fault).map_or(0, |at| at + 1);
             run.moves.truncate(run.changed.max(crashed) + 20);
@@ -293,15 +294,15 @@ impl Timed<'_> {
 
     /// How long a client waits before a request.
     fn think_time(&self, world: &World, request: usize) -> usize {
-        let mut dice = Rng::part(self.profile.seed, request as u64);
+        let mut rng = Rng::part(self.profile.seed, request as u64);
         // Timers must see the advanced clock.
         let pause = if world.scope.pause > 0 { 4 * HOP + span(world.scope.pause) } else { 0 };
         pause
             + match self.profile.pauses.is_empty() {
                 _ if world.scope.settled || self.profile.faults == Faults::None => 0,
-                true if dice.percent(40) => dice.below(self.profile.longest),
+                true if rng.percent(40) => rng.below(self.profile.longest),
                 // Time to elect a first leader.
-                false if request == 0 && dice.percent(85) => 2 * span(1000),
+                false if request == 0 && rng.percent(85) => 2 * span(1000),
                 _ => 0,
             }
     }
@@ -320,7 +321,7 @@ impl Timed<'_> {
     }
 
     /// Assigns a time to each new move. Only one variant of each tick is scheduled, and represents all its variants.
-    fn plan(&mut self, world: &mut World, state: &State, dice: &mut Rng) {
+    fn plan(&mut self, world: &mut World, state: &State, rng: &mut Rng) {
         world.brief = true;
         world.moves(state, &mut self.moves);
         world.brief = false;
@@ -328,7 +329,7 @@ impl Timed<'_> {
             self.profile.serial.as_ref().is_some_and(|order| order.get(ended(state)) != Some(&client))
         };
         let client = |flight: &Flight| {
-            (world.messages.get(flight.message).from as usize).checked_sub(world.seats.len())
+            (world.messages.get(flight.message).from as usize).checked_sub(world.positions.len())
         };
         let is_held = |what: &&Move| match what {
             Move::Tick { flights, choice, .. } => {
@@ -342,39 +343,39 @@ impl Timed<'_> {
             let time = match planned.remove(what) {
                 _ if self.pause.blocks(world, what) => None,
                 Some(time) => time,
-                None if self.profile.rough && dice.percent(10) => {
-                    self.due(world, state, what, dice).map(|time| time + dice.below(10 * HOP))
+                None if self.profile.late_and_batched && rng.percent(10) => {
+                    self.due(world, state, what, rng).map(|time| time + rng.below(10 * HOP))
                 }
-                None => self.due(world, state, what, dice),
+                None => self.due(world, state, what, rng),
             };
             self.agenda.insert(what.clone(), time);
         }
     }
 
     /// The time at which a move that has just become possible is due.
-    fn due(&self, world: &World, state: &State, what: &Move, dice: &mut Rng) -> Option<usize> {
+    fn due(&self, world: &World, state: &State, what: &Move, rng: &mut Rng) -> Option<usize> {
         let Timed { ref profile, now, sent, .. } = *self;
-        let about = |time: usize, dice: &mut Rng| Some(now + time + dice.below(time / 3 + 1));
+        let about = |time: usize, rng: &mut Rng| Some(now + time + rng.below(time / 3 + 1));
         let (node, flight) = match what {
             Move::Tick { fired, .. } if !fired.is_empty() => {
                 let fact = world.facts.get(fired[0]);
                 let usual = period(world, fact.rel, &[])?;
-                return about(period(world, fact.rel, &fact.row)?.min(profile.longest.max(usual)), dice);
+                return about(period(world, fact.rel, &fact.row)?.min(profile.longest.max(usual)), rng);
             }
             Move::Tick { node, flights, .. } if !flights.is_empty() => (*node, flights[0]),
             Move::Tick { .. } => return Some(now),
             // The client may have called a paused instance, and must try the others before they have caught up.
             Move::AskAgain { .. } if !profile.pauses.is_empty() && now == sent => return Some(now + HOP),
-            Move::AskAgain { .. } if profile.eager && dice.percent(30) => return Some(now.max(sent)),
-            Move::AskAgain { .. } => return about(span(1000) + sent.saturating_sub(now), dice),
+            Move::AskAgain { .. } if profile.eager && rng.percent(30) => return Some(now.max(sent)),
+            Move::AskAgain { .. } => return about(span(1000) + sent.saturating_sub(now), rng),
             Move::Pause => return Some(now + 4 * HOP),
             Move::GiveUp { client } if state.clients[*client as usize].doubt => {
-                return about(profile.longest, dice);
+                return about(profile.longest, rng);
             }
             Move::GiveUp { .. } | Move::Crash { .. } => return None,
         };
         let Message { from, fact, .. } = *world.messages.get(flight.message);
-        let is_request = from as usize >= world.seats.len();
+        let is_request = from as usize >= world.positions.len();
         // A run in which a client disconnects is undecided.
         let is_gone = world.system.protocol.relation(world.facts.get(fact).rel).call == Some(ir::Call::Gone);
         let percent_lost = match profile.faults {
@@ -384,7 +385,7 @@ impl Timed<'_> {
             Faults::Loss => 75,
             _ => 50,
         };
-        if flight.risk && dice.percent(percent_lost) {
+        if flight.risk && rng.percent(percent_lost) {
             return None;
         }
         let earliest = if is_request {
@@ -394,7 +395,7 @@ impl Timed<'_> {
             let mut own = Rng::part(profile.seed, link[0] ^ link[1].rotate_left(1));
             if link[0] != link[1] && own.percent(25) { own.within(profile.calm / 2, profile.calm) } else { 0 }
         };
-        Some(now.max(earliest) + 1 + dice.below(HOP))
+        Some(now.max(earliest) + 1 + rng.below(HOP))
     }
 
     /// Begins or ends a pause, if that is due by the time of the next move. Returns whether it did.
@@ -425,7 +426,7 @@ impl Timed<'_> {
         let is_due = *name == world.scope.clients[0][request].request
             && senders(world, what).any(|from| from == 0)
             && self.restarted.replace(request) != Some(request);
-        for node in (0..world.seats.len() as u32).filter(|_| is_due) {
+        for node in (0..world.positions.len() as u32).filter(|_| is_due) {
             if world.fates[node as usize][0] == node as usize && instance(world, node) == *victim {
                 world.crash(&mut run.state, node, None, 0);
                 run.moves.push(Move::Crash { node, lost: 0 });
@@ -436,7 +437,7 @@ impl Timed<'_> {
 
     /// Removes a move from the agenda. A tick gets a random variant and, in a rough run, sometimes the other due
     /// inputs.
-    fn take(&mut self, first: Move, dice: &mut Rng) -> Move {
+    fn take(&mut self, first: Move, rng: &mut Rng) -> Move {
         self.agenda.remove(&first);
         let Move::Tick { node, mut flights, mut fired, crash, .. } = first else { return first };
         let variant = |other: &Move| match other {
@@ -446,8 +447,8 @@ impl Timed<'_> {
             _ => None,
         };
         let variants = Vec::from_iter(self.moves.iter().filter_map(variant));
-        let choice = if variants.len() > 1 { *dice.pick(&variants) } else { 0 };
-        if self.profile.rough && dice.percent(30) {
+        let choice = if variants.len() > 1 { *rng.pick(&variants) } else { 0 };
+        if self.profile.late_and_batched && rng.percent(30) {
             for other in &self.moves {
                 if let Move::Tick { node: at, flights: more, fired: rows, .. } = other
                     && *at == node
@@ -465,7 +466,7 @@ impl Timed<'_> {
     }
 
     /// Schedules the next request and the crash, after a move.
-    fn observe(&mut self, world: &World, from: &State, to: &State, dice: &mut Rng) {
+    fn observe(&mut self, world: &World, from: &State, to: &State, rng: &mut Rng) {
         if ended(to) != ended(from) {
             self.sent = self.now + self.think_time(world, ended(to));
             self.pause.end();
@@ -473,25 +474,26 @@ impl Timed<'_> {
         }
         if to.history != from.history {
             // One tick may receive a request and respond to it.
-            let count =
-                |operation: &Operation| usize::from(operation.taken) + usize::from(operation.told.is_some());
+            let count = |operation: &Operation| {
+                usize::from(operation.taken) + usize::from(operation.response.is_some())
+            };
             let events = world.history(to.history).0.iter().map(count).sum();
             if self.profile.crash.is_some_and(|(_, after)| (self.events + 1..=events).contains(&after))
                 && to.crashes == 0
             {
-                let within = *dice.pick(&[HOP, 4 * HOP, 4 * HOP, span(1000)]);
+                let within = *rng.pick(&[HOP, 4 * HOP, 4 * HOP, span(1000)]);
                 self.awaits_message = self.profile.faults == Faults::Loss;
-                self.crash_at = (!self.awaits_message).then(|| self.now + dice.below(within));
+                self.crash_at = (!self.awaits_message).then(|| self.now + rng.below(within));
             }
             (self.events, self.changed) = (events, self.now);
         }
         if let Some((victim, _)) = self.profile.crash.filter(|_| self.awaits_message) {
             let may_be_lost = |flight: &Flight| {
                 let Message { from, to, .. } = *world.messages.get(flight.message);
-                (from.max(to) as usize) < world.seats.len()
+                (from.max(to) as usize) < world.positions.len()
                     && (instance(world, from) == victim) != (instance(world, to) == victim)
             };
-            if to.net.iter().any(may_be_lost) && dice.percent(35) {
+            if to.net.iter().any(may_be_lost) && rng.percent(35) {
                 (self.crash_at, self.awaits_message) = (Some(self.now), false);
             }
         }
@@ -499,7 +501,7 @@ impl Timed<'_> {
 }
 
 impl Scheduler for Timed<'_> {
-    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Rng) -> Result<(Move, Moved), End> {
+    fn next(&mut self, world: &mut World, run: &mut Run, rng: &mut Rng) -> Result<(Move, Moved), End> {
         let clients_wait = ended(&run.state) < world.calls.iter().map(Vec::len).sum();
         if !clients_wait && self.profile.effects.is_none_or(Effects::is_empty) {
             return Err(End::Complete);
@@ -509,7 +511,7 @@ impl Scheduler for Timed<'_> {
             if self.is_too_large(world, &run.state) || run.moves.len() >= factor * MOVES {
                 return Err(End::Stopped);
             }
-            self.plan(world, &run.state, dice);
+            self.plan(world, &run.state, rng);
             let mut next = self
                 .agenda
                 .iter()
@@ -524,12 +526,14 @@ impl Scheduler for Timed<'_> {
             {
                 let hits = |what: &&Move| matches!(what, Move::Crash { node, .. } if instance(world, *node) == victim);
                 let crashes = Vec::from_iter(self.moves.iter().filter(hits));
-                (next, self.crash_at) = (Some((at, (*dice.pick(&crashes)).clone())), None);
+                (next, self.crash_at) = (Some((at, (*rng.pick(&crashes)).clone())), None);
             }
             // Effects may follow the last response. If they depend on how long the run continues, rough runs of the
             // original show that.
-            let timeout =
-                if clients_wait || self.profile.rough { factor } else { 1 } * 5 * self.profile.longest / 2;
+            let timeout = if clients_wait || self.profile.late_and_batched { factor } else { 1 }
+                * 5
+                * self.profile.longest
+                / 2;
             let deadline = self.changed.max(self.sent).max(self.profile.calm) + timeout;
             let (time, first) = next.filter(|(time, _)| *time < deadline).ok_or(if clients_wait {
                 End::Idle
@@ -541,13 +545,13 @@ impl Scheduler for Timed<'_> {
                 break first;
             }
         };
-        let chosen = self.take(first, dice);
+        let chosen = self.take(first, rng);
         if !self.profile.pauses.is_empty() {
             senders(world, &chosen).for_each(|from| *self.pause.load.entry(from).or_default() += 1);
         }
         let moved = world.make(&run.state, &chosen).ok_or(End::Stopped)?;
         if let Ok(to) = &moved.state {
-            self.observe(world, &run.state, to, dice);
+            self.observe(world, &run.state, to, rng);
         }
         Ok((chosen, moved))
     }

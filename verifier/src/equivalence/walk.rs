@@ -6,8 +6,8 @@ use super::effects::{Effects, Emitted};
 use super::history::ClientHistory;
 use crate::explore::search::{Decision, Guide, guided};
 use crate::explore::{Options, Order};
+use crate::model::{Move, Moved, STEP, State, World};
 use crate::random::Rng;
-use crate::world::{Move, Moved, STEP, State, World};
 
 /// The maximum number of states explored to decide whether a run has [`settled`].
 pub(super) const SETTLING: usize = 2000;
@@ -41,7 +41,7 @@ pub(super) struct Run {
 impl Run {
     /// Whether every request has a response.
     pub fn is_answered(&self) -> bool {
-        self.end == End::Complete && self.history.0.iter().all(|operation| operation.told.is_some())
+        self.end == End::Complete && self.history.0.iter().all(|operation| operation.response.is_some())
     }
 
     /// Whether no remaining mandatory move can change the history.
@@ -52,22 +52,22 @@ impl Run {
 
 pub(super) trait Scheduler {
     /// Picks the next move and makes it, or says why the run ends.
-    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Rng) -> Result<(Move, Moved), End>;
+    fn next(&mut self, world: &mut World, run: &mut Run, rng: &mut Rng) -> Result<(Move, Moved), End>;
 }
 
-/// Walks from a state, and adds the cost to `looked`. Only the given `effects` are recorded.
+/// Walks from a state, and adds the cost to `cost`. Only the given `effects` are recorded.
 pub(super) fn walk(
     world: &mut World,
     from: State,
     scheduler: &mut dyn Scheduler,
     effects: &Effects,
-    dice: &mut Rng,
-    looked: &mut usize,
+    rng: &mut Rng,
+    cost: &mut usize,
 ) -> Run {
     let (history, emitted, steps) = (ClientHistory(Vec::new()), Emitted::new(), world.effort().0);
     let mut run = Run { moves: Vec::new(), state: from, history, emitted, end: End::Stopped, changed: 0 };
     run.end = loop {
-        let (chosen, moved) = match scheduler.next(world, &mut run, dice) {
+        let (chosen, moved) = match scheduler.next(world, &mut run, rng) {
             Ok(made) => made,
             Err(end) => break end,
         };
@@ -83,7 +83,7 @@ pub(super) fn walk(
         }
     };
     run.history = ClientHistory::of(world, world.history(run.state.history));
-    *looked += run.moves.len() + STEP * (world.effort().0 - steps);
+    *cost += run.moves.len() + STEP * (world.effort().0 - steps);
     run
 }
 
@@ -121,31 +121,31 @@ impl<'g> Uniform<'g> {
     }
 
     /// Walks from the first state.
-    pub fn run(mut self, world: &mut World, effects: &Effects, dice: &mut Rng, looked: &mut usize) -> Run {
+    pub fn run(mut self, world: &mut World, effects: &Effects, rng: &mut Rng, cost: &mut usize) -> Run {
         let first = world.first();
-        walk(world, first, &mut self, effects, dice, looked)
+        walk(world, first, &mut self, effects, rng, cost)
     }
 }
 
 impl Scheduler for Uniform<'_> {
-    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Rng) -> Result<(Move, Moved), End> {
+    fn next(&mut self, world: &mut World, run: &mut Run, rng: &mut Rng) -> Result<(Move, Moved), End> {
         if run.moves.len() > run.changed + self.idle {
             return Err(End::Idle);
         }
         let made = run.moves.len();
-        self.crash_at = self.crash_at.or_else(|| Some(made + dice.below(self.crash_within? + 1)));
+        self.crash_at = self.crash_at.or_else(|| Some(made + rng.below(self.crash_within? + 1)));
         let is_due = self.crash_at.is_some_and(|at| made >= at) && run.state.crashes < world.scope.crashes;
         let mut moves = Vec::new();
         world.brief = self.brief && !is_due;
-        world.some_moves(&run.state, dice, &mut moves);
+        world.some_moves(&run.state, rng, &mut moves);
         world.brief = false;
         // A crash that is due comes first. If the scope permits none in this state, it waits.
         let (faults, others): (Vec<Move>, Vec<Move>) = moves.into_iter().partition(Move::is_fault);
         for mut candidates in [if is_due { faults } else { Vec::new() }, others] {
             while !candidates.is_empty() {
-                let chosen = candidates.swap_remove(dice.below(candidates.len()));
+                let chosen = candidates.swap_remove(rng.below(candidates.len()));
                 let Some(mut moved) = world.make(&run.state, &chosen) else { continue };
-                if !moved.must && !chosen.is_fault() && !dice.percent(self.optional) {
+                if !moved.must && !chosen.is_fault() && !rng.percent(self.optional) {
                     continue;
                 }
                 match self.guide.as_mut().map(|guide| guide(world, &run.state, &chosen, &mut moved)) {

@@ -101,7 +101,7 @@ impl Closed {
         let reading = Arc::new(Interpretation {
             number: reading,
             shapes: about.shapes.clone(),
-            parting: IGNORED_ROUTE_BITS,
+            ignored_route_bits: IGNORED_ROUTE_BITS,
             guessed: items.guessed.clone(),
         });
         let (mut out, _) = take(&about);
@@ -120,10 +120,10 @@ impl Closed {
         let (closed, p) = (Closed::with_symbols(protocol, items, 0), protocol);
         let doubts = items.doubts(p);
         let mut all = Vec::from_iter(doubts.iter().map(|(name, why)| format!("`{name}`: {why}")));
-        let is_told = |symbol: &String| {
+        let is_listed = |symbol: &String| {
             doubts.keys().any(|name| name.rsplit("::").next() == Some(symbol.trim_start_matches('.')))
         };
-        let symbols = closed.symbols().into_iter().filter(|symbol| !is_told(symbol));
+        let symbols = closed.symbols().into_iter().filter(|symbol| !is_listed(symbol));
         all.extend(symbols.map(|name| {
             let whose = if name.starts_with('.') { "if the method is yours, " } else { "" };
             format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it; {whose}`--rust FILE` names another file")
@@ -150,10 +150,10 @@ impl Closed {
         self.defaults.clone()
     }
 
-    /// A value of type `ty` that an external function returns for `call`. Each `way` selects another interpretation,
+    /// A value of type `ty` that an external function returns for `call`. Each `variant` selects another interpretation,
     /// and so a different value where the type allows.
-    pub(crate) fn result(&self, ty: &Tokens, protocol: &Protocol, call: Value, way: u32) -> Value {
-        let reading = Interpretation { number: u64::from(way), ..(*self.reading).clone() };
+    pub(crate) fn result(&self, ty: &Tokens, protocol: &Protocol, call: Value, variant: u32) -> Value {
+        let reading = Interpretation { number: u64::from(variant), ..(*self.reading).clone() };
         reading.concrete_value(&Ty::parse(ty, protocol), &reading.symbol("result", vec![call]))
     }
 
@@ -199,8 +199,8 @@ fn take(about: &ParseContext<'_>) -> (Closed, Vec<Unsupported>) {
     let me = |role: RoleId| protocol.family(role).0 as u16;
     for (rule, types) in protocol.rules.iter().zip(typed(protocol).rules) {
         walk.me = Some(me(rule.role));
-        let sure = types.into_iter().filter(|(_, told)| told.known == Known::Sure);
-        walk.vars = sure.map(|(name, told)| (name, Ty::parse(&told.ty, protocol))).collect();
+        let sure = types.into_iter().filter(|(_, inferred)| inferred.known == Known::Sure);
+        walk.vars = sure.map(|(name, inferred)| (name, Ty::parse(&inferred.ty, protocol))).collect();
         walk.rule(rule);
     }
     for relation in &protocol.relations {
@@ -231,7 +231,7 @@ fn take(about: &ParseContext<'_>) -> (Closed, Vec<Unsupported>) {
         walk.vars.clear();
         walk.expr(require, &Ty::Bool);
     }
-    let env = Env { layout: Default::default(), seat: NOWHERE, params: BTreeMap::new() };
+    let env = Env { layout: Default::default(), position: NOWHERE, params: BTreeMap::new() };
     for param in &protocol.params {
         let ty = Ty::parse(&param.ty, protocol);
         match &param.default {

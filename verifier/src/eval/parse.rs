@@ -421,13 +421,14 @@ impl Parser<'_> {
                 Ok((Tree::Seq(vec![effect, value]), ty))
             }
             syn::Stmt::Local(syn::Local { pat, init: Some(init), .. }) => {
-                let said = match pat {
+                let declared = match pat {
                     syn::Pat::Type(p) => Ty::of(&p.ty, self.about.protocol),
                     _ => Ty::Unknown,
                 };
-                let (value, ty) = self.expr(&init.expr, &said, frame)?;
-                let (arm, result) = self
-                    .arm(pat, &ty.or(said), None, frame, &|parser, frame| parser.block(rest, want, frame))?;
+                let (value, ty) = self.expr(&init.expr, &declared, frame)?;
+                let (arm, result) = self.arm(pat, &ty.or(declared), None, frame, &|parser, frame| {
+                    parser.block(rest, want, frame)
+                })?;
                 let mut arms = vec![arm];
                 if let Some((_, diverge)) = &init.diverge {
                     let (body, _) = self.expr(diverge, want, frame)?;

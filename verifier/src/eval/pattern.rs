@@ -195,7 +195,9 @@ impl Pat {
             }
             (Pat::Const(c), _) => c == value,
             (Pat::Param(name), _) => scene.env.params.get(name) == Some(value),
-            (Pat::Me, _) => matches!(value, Value::Addr(_, instance) if *instance == scene.env.seat.instance),
+            (Pat::Me, _) => {
+                matches!(value, Value::Addr(_, instance) if *instance == scene.env.position.instance)
+            }
             (Pat::Within(from, to), Value::Int(n)) => from <= n && n <= to,
             // An open range, and a `u128` above `i128::MAX`.
             (Pat::Within(_, to), Value::Bytes(_)) => *to == i128::MAX,

@@ -50,8 +50,8 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &EvalContext<'_>) -> Don
         Tree::Const(value) => value.clone(),
         Tree::Slot(i) => frame.get(*i).ok_or(Stop::Fault)?.clone(),
         Tree::Param(name) => scene.env.params.get(name).ok_or(Stop::Fault)?.clone(),
-        Tree::Me(role) => Value::Addr(*role, scene.env.seat.instance),
-        Tree::Partition => Value::Int(i128::from(scene.env.seat.partition)),
+        Tree::Me(role) => Value::Addr(*role, scene.env.position.instance),
+        Tree::Partition => Value::Int(i128::from(scene.env.position.partition)),
         Tree::Tuple(items) => Value::Tuple(all(items, frame)?.into()),
         Tree::List(items) => Value::List(all(items, frame)?.into()),
         Tree::Some(t) => some(eval(t, frame, scene)?),
@@ -691,7 +691,7 @@ fn role_method(
         (RoleMethod::Majority, None) => Value::Int(i128::from(instances / 2 + 1)),
         (RoleMethod::Partitions, None) => Value::Int(i128::from(size.partitions)),
         (RoleMethod::PartitionOf, Some(key)) => {
-            let by = key.route() >> scene.reading.parting;
+            let by = key.route() >> scene.reading.ignored_route_bits;
             Value::Int(partition_of(by.into(), size.partitions).into())
         }
         // The index wraps around, as in compiled code.

@@ -67,7 +67,7 @@ pub struct Interpretation {
     /// The fields and variants of known types.
     pub shapes: BTreeMap<String, Shape>,
     /// The number of low bits of a route that are ignored when choosing a partition. See [`IGNORED_ROUTE_BITS`].
-    pub parting: u32,
+    pub ignored_route_bits: u32,
     /// The names that were passed to [`Interpretation::guess`].
     pub guessed: Arc<Mutex<BTreeSet<String>>>,
 }
@@ -97,7 +97,7 @@ impl Interpretation {
     }
 
     fn exact(&self, term: &Value, salt: u64) -> u64 {
-        crate::draw::hash(std::slice::from_ref(term), self.number << 8 | salt)
+        crate::tick_values::hash(std::slice::from_ref(term), self.number << 8 | salt)
     }
 
     /// The string that represents a symbol. Long strings are hashed, because nesting would double their length each
@@ -199,7 +199,7 @@ pub(crate) fn request(value: &Value) -> Req {
     match value {
         Value::Req(req) => *req,
         other if is_symbol(other) => {
-            Req { session: u64::MAX, number: crate::draw::hash(std::slice::from_ref(other), 5) }
+            Req { session: u64::MAX, number: crate::tick_values::hash(std::slice::from_ref(other), 5) }
         }
         other => panic!("a request's identity was expected, not {other:?}"),
     }

@@ -102,8 +102,8 @@ fn value(e: &str, x: u64, reading: u64) -> Value {
     let items = Items::of_file(&[AROUND, COMPILED].concat());
     Closed::learn(&protocol, &items);
     let closed = Closed::with_symbols(&protocol, &items, reading);
-    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
-    let env = Env { layout: Layout::of(&[1]).into(), seat, params: BTreeMap::new() };
+    let position = NodePosition { role: 0, instance: 0, partition: 0 };
+    let env = Env { layout: Layout::of(&[1]).into(), position, params: BTreeMap::new() };
     let Head::Reply { args, .. } = &protocol.rules[1].head else { panic!("the second rule answers") };
     let values: Vec<Value> = args[0].vars.iter().map(|_| Value::Int(i128::from(x))).collect();
     closed.eval(args[0].leaf.0, &values, &env).unwrap_or_else(|| panic!("{e} has no value"))

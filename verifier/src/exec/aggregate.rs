@@ -2,10 +2,10 @@
 
 use super::Exec;
 use super::pipe::Contribution;
-use crate::draw;
 use crate::engine::{Failure, Row};
 use crate::eval::symbol;
 use crate::eval::ty::Ty;
+use crate::tick_values;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{AggregateFn as F, Protocol};
 use anabranch_lang::plan::{AggregateColumn, AggregateSpec, Slot};
@@ -32,7 +32,7 @@ pub fn number<'a>(all: impl Iterator<Item = &'a Contribution>, functions: usize,
     let mut bindings = BTreeSet::new();
     let mut args = vec![BTreeSet::new(); functions];
     for c in all {
-        bindings.insert((draw::hash(&c.binding, seed), c.binding.clone()));
+        bindings.insert((tick_values::hash(&c.binding, seed), c.binding.clone()));
         for (set, args) in args.iter_mut().zip(&c.args) {
             set.insert(args.clone());
         }
@@ -128,7 +128,7 @@ fn aggregate(function: F, f: usize, members: &BTreeMap<Contribution, i64>, seed:
             Value::List(items.into())
         }
         F::Choose => {
-            let lot = |v: &&Value| (draw::hash(std::slice::from_ref(*v), seed), (*v).clone());
+            let lot = |v: &&Value| (tick_values::hash(std::slice::from_ref(*v), seed), (*v).clone());
             firsts().min_by_key(lot).expect("not empty").clone()
         }
         F::FirstGap => {

@@ -67,7 +67,7 @@ pub struct Exec {
     /// Records which rules have fired. Shared with all forks.
     fired: Option<Fired>,
     /// Whether `random()` returns one of two numbers, so that two protocols can generate the same.
-    pub(crate) draws_alike: bool,
+    pub(crate) has_few_random_values: bool,
     /// Whether outcomes omit their facts.
     lean: bool,
     /// See [`Engine::insist`]. `no_value` is the gravest arithmetic error.
@@ -86,7 +86,7 @@ impl Exec {
         setup: &Setup,
         defaults: &BTreeMap<String, Value>,
     ) -> Exec {
-        let plan = lower(&protocol, RoleId(u32::from(setup.seat.role)));
+        let plan = lower(&protocol, RoleId(u32::from(setup.position.role)));
         Exec::with_plan(protocol, plan, leaves, setup, defaults)
     }
 
@@ -101,13 +101,13 @@ impl Exec {
         let plan = plan.into();
         let mut params = defaults.clone();
         params.extend(setup.params.clone());
-        let env = Env { layout: setup.layout.clone(), seat: setup.seat, params };
+        let env = Env { layout: setup.layout.clone(), position: setup.position, params };
         let mut exec = Exec {
             protocol,
             plan,
             leaves,
             env,
-            node: setup.layout.index(setup.seat).0,
+            node: setup.layout.index(setup.position).0,
             ids: setup.ids,
             incarnation: setup.incarnation,
             replaced: setup.replaced,
@@ -126,7 +126,7 @@ impl Exec {
             bound: usize::MAX,
             scheduled: BTreeMap::new(),
             fired: None,
-            draws_alike: false,
+            has_few_random_values: false,
             lean: false,
             insists: false,
             no_value: Cell::new(None),
@@ -243,13 +243,13 @@ impl Exec {
         )
     }
 
-    /// Rows of all declared relations for which `wanted` holds.
-    fn rows_of(&self, wanted: impl Fn(&Relation) -> bool) -> Facts {
+    /// Rows of all declared relations for which `is_included` holds.
+    fn rows_of(&self, is_included: impl Fn(&Relation) -> bool) -> Facts {
         let mut facts = Facts::new();
         for (relation, store) in self.plan.relations.iter().zip(&self.stores) {
             let Some(source) = relation.source else { continue };
             let static_ = matches!(relation.class, Class::Instances(_));
-            if !static_ && wanted(relation) && !store.rows.is_empty() {
+            if !static_ && is_included(relation) && !store.rows.is_empty() {
                 facts.insert(source, store.rows.clone());
             }
         }

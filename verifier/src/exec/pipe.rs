@@ -2,11 +2,11 @@
 
 use super::Exec;
 use super::store::project;
-use crate::draw::drawn;
-use crate::draw::{self, Minter};
 use crate::engine::{Failure, Row};
 use crate::eval::symbol::plain;
 use crate::eval::ty::Ty;
+use crate::tick_values::small_random;
+use crate::tick_values::{self, Minter};
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
 use anabranch_lang::ir;
@@ -183,12 +183,12 @@ impl Exec {
                     let minter =
                         Minter::new(self.ids, self.node, self.incarnation, self.tick, self.args.seed);
                     let key = route.map(slot);
-                    Value::Id(draw::unique(minter, e.expr.leaf, i, &all(binding), key.as_ref()))
+                    Value::Id(tick_values::unique(minter, e.expr.leaf, i, &all(binding), key.as_ref()))
                 }
-                Hole::Random { .. } if self.draws_alike => drawn(self.args.seed),
+                Hole::Random { .. } if self.has_few_random_values => small_random(self.args.seed),
                 Hole::Random { binding } => {
-                    let drawn = draw::random(self.args.seed, e.expr.leaf, i, &all(binding));
-                    Value::Int(i128::from(drawn))
+                    let number = tick_values::random(self.args.seed, e.expr.leaf, i, &all(binding));
+                    Value::Int(i128::from(number))
                 }
                 Hole::NowMs => Value::Int(i128::from(self.args.now_ms)),
             });

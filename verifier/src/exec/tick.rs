@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// What a tick schedules and sends.
 #[derive(Default)]
-struct Wishes {
+struct Effects {
     next: BTreeMap<RelIx, BTreeSet<Row>>,
     delete: BTreeSet<(RelIx, IndexIx, Vec<Option<Value>>)>,
     sent: BTreeMap<Sent, u32>,
@@ -70,18 +70,18 @@ impl Exec {
         }
 
         // Phase C.
-        let mut wishes = Wishes::default();
+        let mut effects = Effects::default();
         for step in &plan.steps {
-            self.step(step, &mut wishes)?;
+            self.step(step, &mut effects)?;
         }
         self.check_keys()?;
         self.check_size(self.plan.of.values())?;
         let facts = if self.lean { Facts::new() } else { self.rows_of(|_| true) };
 
         // Phase A.
-        let deletions = self.deletions(&wishes);
+        let deletions = self.deletions(&effects);
         let touched: BTreeSet<RelIx> =
-            deletions.iter().map(|(rel, _)| *rel).chain(wishes.next.keys().copied()).collect();
+            deletions.iter().map(|(rel, _)| *rel).chain(effects.next.keys().copied()).collect();
         let touched: Vec<RelIx> = touched.into_iter().filter(|rel| !self.is_event(*rel)).collect();
         let before: Vec<BTreeSet<Row>> =
             touched.iter().map(|r| self.stores[r.index()].rows.clone()).collect();
@@ -99,7 +99,7 @@ impl Exec {
         }
 
         // Phase B.
-        for (rel, rows) in std::mem::take(&mut wishes.next) {
+        for (rel, rows) in std::mem::take(&mut effects.next) {
             if self.is_event(rel) {
                 self.scheduled.insert(rel, rows);
                 continue;
@@ -117,8 +117,8 @@ impl Exec {
         self.remember();
         Ok(Outcome {
             facts,
-            sent: wishes.sent,
-            answered: as_set(wishes.answered, "answer"),
+            sent: effects.sent,
+            answered: as_set(effects.answered, "answer"),
             deferred,
             waiting,
         })
@@ -149,12 +149,12 @@ impl Exec {
         Ok(())
     }
 
-    fn step(&mut self, step: &Step, wishes: &mut Wishes) -> Result<(), Broken> {
+    fn step(&mut self, step: &Step, effects: &mut Effects) -> Result<(), Broken> {
         match step {
             Step::Run(pipelines) => {
                 for p in pipelines {
                     for emitted in self.insisting(|| self.run(p, None))? {
-                        self.emit(emitted, wishes)?;
+                        self.emit(emitted, effects)?;
                     }
                 }
                 Ok(())
@@ -167,48 +167,48 @@ impl Exec {
             Step::Stand(n) => self.stand(*n),
             Step::Machine(m) => self.run_machine(*m),
             Step::Answers(m) => self.answer_machine(*m),
-            Step::Fixpoint(fix) => self.fixpoint(fix, wishes),
+            Step::Fixpoint(fix) => self.fixpoint(fix, effects),
         }
     }
 
-    fn emit(&mut self, emitted: Emitted, wishes: &mut Wishes) -> Result<(), Broken> {
+    fn emit(&mut self, emitted: Emitted, effects: &mut Effects) -> Result<(), Broken> {
         match emitted {
             Emitted::Row(rel, row) => match self.plan.relation(rel).class {
                 Class::Table | Class::Var(_) => self.insert(rel, row, "`<=`")?,
                 _ => self.append(rel, row, "`<=`")?,
             },
             Emitted::Contribute(rel, c) => self.contributed.entry(rel).or_default().push(c),
-            Emitted::Next(rel, row) => self.schedule(rel, row, wishes)?,
+            Emitted::Next(rel, row) => self.schedule(rel, row, effects)?,
             Emitted::Delete(rel, index, given) => {
-                wishes.delete.insert((rel, index, given));
+                effects.delete.insert((rel, index, given));
             }
             Emitted::Send(rel, row, to) => {
                 let sent = Sent { rel, to: instance(&to), row };
-                let copies = wishes.sent.entry(sent).or_default();
+                let copies = effects.sent.entry(sent).or_default();
                 if self.plan.sends[&rel] == Dedup::Never || *copies == 0 {
                     *copies += 1;
                 }
             }
-            Emitted::Reply(rel, req, row) => self.answer(rel, &req, Answer::Reply(row), wishes),
-            Emitted::Refuse(rel, req, error) => self.answer(rel, &req, Answer::Refuse(error), wishes),
+            Emitted::Reply(rel, req, row) => self.answer(rel, &req, Answer::Reply(row), effects),
+            Emitted::Refuse(rel, req, error) => self.answer(rel, &req, Answer::Refuse(error), effects),
             Emitted::Redirect(rel, req, to) => {
-                self.answer(rel, &req, Answer::Redirect(instance(&to)), wishes);
+                self.answer(rel, &req, Answer::Redirect(instance(&to)), effects);
             }
         }
         Ok(())
     }
 
-    fn answer(&self, rel: anabranch_lang::ir::RelId, req: &Value, answer: Answer, wishes: &mut Wishes) {
+    fn answer(&self, rel: anabranch_lang::ir::RelId, req: &Value, answer: Answer, effects: &mut Effects) {
         let answered = Answered { rel, req: request(req), answer };
-        if self.plan.answers[&rel] == Dedup::Never || !wishes.answered.contains(&answered) {
-            wishes.answered.push(answered);
+        if self.plan.answers[&rel] == Dedup::Never || !effects.answered.contains(&answered) {
+            effects.answered.push(answered);
         }
     }
 
     /// `<+`: two different rows for a key are a broken invariant; lattice rows merge.
-    fn schedule(&self, rel: RelIx, row: Row, wishes: &mut Wishes) -> Result<(), Broken> {
+    fn schedule(&self, rel: RelIx, row: Row, effects: &mut Effects) -> Result<(), Broken> {
         let relation = self.plan.relation(rel);
-        let rows = wishes.next.entry(rel).or_default();
+        let rows = effects.next.entry(rel).or_default();
         if let Some(k) = relation.key
             && let Some(other) = rows.iter().find(|other| other[..k] == row[..k]).cloned()
             && other != row
@@ -227,16 +227,16 @@ impl Exec {
     }
 
     /// The rows that phase A removes: replaced rows, and deleted rows that are not also scheduled.
-    fn deletions(&self, wishes: &Wishes) -> BTreeSet<(RelIx, Row)> {
+    fn deletions(&self, effects: &Effects) -> BTreeSet<(RelIx, Row)> {
         let mut out = BTreeSet::new();
-        for (rel, index, given) in &wishes.delete {
+        for (rel, index, given) in &effects.delete {
             let columns = &self.plan.relation(*rel).indexes[index.index()].columns;
             let matches = |row: &&Row| given.iter().zip(*row).all(|(g, v)| g.as_ref().is_none_or(|g| g == v));
             let key = delete_key(columns, given);
             let rows = self.stores[rel.index()].probe(index.index(), &key).filter(matches);
             out.extend(rows.map(|row| (*rel, row.clone())));
         }
-        for (rel, rows) in &wishes.next {
+        for (rel, rows) in &effects.next {
             let relation = self.plan.relation(*rel);
             let lattice = relation.columns.iter().any(|c| c.lattice.is_some());
             let Some(k) = relation.key.filter(|_| !lattice && !self.is_event(*rel)) else { continue };
@@ -246,7 +246,8 @@ impl Exec {
             }
         }
         let comes_again = |rel: RelIx, row: &Row| {
-            let (relation, mut rows) = (self.plan.relation(rel), wishes.next.get(&rel).into_iter().flatten());
+            let (relation, mut rows) =
+                (self.plan.relation(rel), effects.next.get(&rel).into_iter().flatten());
             let Some(k) = relation.columns.iter().position(|c| c.lattice.is_some()) else {
                 return rows.any(|other| other == row);
             };
@@ -288,7 +289,7 @@ impl Exec {
         Ok(())
     }
 
-    fn fixpoint(&mut self, fix: &Fixpoint, wishes: &mut Wishes) -> Result<(), Broken> {
+    fn fixpoint(&mut self, fix: &Fixpoint, effects: &mut Effects) -> Result<(), Broken> {
         let mut queue = VecDeque::new();
         for rel in &fix.members {
             if self.is_event(*rel) {
@@ -296,19 +297,19 @@ impl Exec {
             }
         }
         self.queue = Some(queue);
-        let result = self.fixpoint_queue(fix, wishes);
+        let result = self.fixpoint_queue(fix, effects);
         self.queue = None;
         result
     }
 
-    fn fixpoint_queue(&mut self, fix: &Fixpoint, wishes: &mut Wishes) -> Result<(), Broken> {
+    fn fixpoint_queue(&mut self, fix: &Fixpoint, effects: &mut Effects) -> Result<(), Broken> {
         // Apply the removals from lower strata before anything is derived from the removed rows.
         for unit in &fix.units {
             self.release(*unit);
         }
         for p in &fix.seeds {
             for emitted in self.insisting(|| self.run(p, None))? {
-                self.emit(emitted, wishes)?;
+                self.emit(emitted, effects)?;
             }
         }
         loop {
@@ -319,7 +320,7 @@ impl Exec {
                         continue;
                     }
                     for emitted in self.insisting(|| self.run(&delta.pipeline, Some(&row)))? {
-                        self.emit(emitted, wishes)?;
+                        self.emit(emitted, effects)?;
                     }
                 }
             }

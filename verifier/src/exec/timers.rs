@@ -1,8 +1,8 @@
 //! Maintains the pending timer rows from the net changes of the timers' views.
 
 use super::Exec;
-use crate::draw;
 use crate::engine::{Facts, Row, Waiting};
+use crate::tick_values;
 use anabranch_lang::ir::{Delay, RelId, RelationKind, Schedule};
 use anabranch_lang::plan::{Class, InputKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +68,7 @@ impl Exec {
             let args = self.args;
             let start = |row: &Row, delay_ms: u64| {
                 let most = jitter.as_ref().map_or(0, |j| ms(j, row));
-                let extra = draw::hash(row, args.seed) % most.saturating_add(1);
+                let extra = tick_values::hash(row, args.seed) % most.saturating_add(1);
                 Wait { due_ms: Some(args.now_ms.saturating_add(delay_ms).saturating_add(extra)), delay_ms }
             };
             let store = &mut self.stores[view.index()];

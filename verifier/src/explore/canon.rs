@@ -6,8 +6,8 @@
 //! each other. Signatures only make it likely that renamings get equal numbers. The state of each node is hashed once
 //! per numbering of its atoms.
 
-use crate::world::intern::{Atom, mix};
-use crate::world::{State, World};
+use crate::model::intern::{Atom, mix};
+use crate::model::{State, World};
 use rustc_hash::FxHashMap;
 
 /// A 128-bit hash as two words.
@@ -51,16 +51,18 @@ impl Canon {
             return plain(state, &mut self.words);
         }
         if self.own.is_empty() {
-            for node in 0..world.seats.len() {
-                let seat = world.seats[node];
-                self.own.push(world.facts.instance(seat.role, seat.instance));
+            for node in 0..world.positions.len() {
+                let position = world.positions[node];
+                self.own.push(world.facts.instance(position.role, position.instance));
             }
         }
         self.number(world, state);
         let label = |atom: &u32| self.labels[atom];
         let place = |node: usize| -> u64 {
             match self.own[node] {
-                Some(atom) => mix(u64::from(world.seats[node].role) << 32 | 1 << 63, u64::from(label(&atom))),
+                Some(atom) => {
+                    mix(u64::from(world.positions[node].role) << 32 | 1 << 63, u64::from(label(&atom)))
+                }
                 None => node as u64,
             }
         };
@@ -103,7 +105,7 @@ impl Canon {
             feed(client.taken);
             feed(u64::from(client.repeats));
             feed(u64::from(client.fact));
-            client.told.iter().for_each(|(op, answer)| feed(u64::from(*op) << 32 | u64::from(*answer)));
+            client.responses.iter().for_each(|(op, answer)| feed(u64::from(*op) << 32 | u64::from(*answer)));
         }
         state.spent.iter().for_each(|n| feed(u64::from(*n)));
         feed(u64::from(state.pauses) << 48 | u64::from(state.crashes) << 32 | u64::from(state.firings));
@@ -118,7 +120,7 @@ impl Canon {
             let own = self.own[node];
             let shape = self.shapes.entry(*local).or_insert_with(|| shape(world, *local, own));
             let place = match own {
-                Some(_) => 1 << 63 | u64::from(world.seats[node].role),
+                Some(_) => 1 << 63 | u64::from(world.positions[node].role),
                 None => node as u64,
             };
             self.signatures.extend(shape.atoms.iter().map(|(atom, s)| (*atom, mix(*s, place))));
@@ -211,7 +213,7 @@ fn message_shape(world: &World, message: u32, own: &[Option<u32>]) -> Vec<(u32, 
     let sign = |this: u32| {
         let end = |n: u32| match of(n) {
             Some(atom) if atom == this => 1 << 33,
-            Some(_) => 1 << 34 | u64::from(world.seats[n as usize].role),
+            Some(_) => 1 << 34 | u64::from(world.positions[n as usize].role),
             None => u64::from(n),
         };
         let mut hash = mix(mix(mix(fact.shape, 3), end(message.from)), end(message.to));

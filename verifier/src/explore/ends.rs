@@ -31,7 +31,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     };
     let mut sets = Vec::from_iter(sets.iter().map(|set| (cut_short(set), set)));
     sets.sort_by_key(|(why, _)| *why);
-    let wanted = (1u64 << search.liveness.len()) - 1;
+    let required = (1u64 << search.liveness.len()) - 1;
     let always = (0..search.liveness.len()).filter(|i| {
         let kind = search.properties.of(search.liveness[*i]).1;
         matches!(kind, PropertyKind::Eventually { always: true, .. })
@@ -44,7 +44,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
         let somewhere = set.iter().fold(0, |bits, s| bits | search.live[*s as usize]);
         let everywhere = set.iter().fold(u64::MAX, |bits, s| bits & search.live[*s as usize]);
         let holds = somewhere & !always | everywhere & always;
-        let missing = wanted & !holds & !failed;
+        let missing = required & !holds & !failed;
         for i in (0..search.liveness.len()).filter(|i| missing >> i & 1 == 1) {
             fails.push((i, set[0], cut_short));
         }
@@ -53,15 +53,15 @@ pub(super) fn conclude(search: &mut Search<'_>) {
             let end = search.histories[set[0] as usize];
             search.ends.insert(end);
             let history = search.world.history(end.0).clone();
-            if search.options.goal.as_ref() == Some(&history) && search.report.way.is_none() {
-                search.report.way = Some(search.way(set[0]));
+            if search.options.goal.as_ref() == Some(&history) && search.report.path.is_none() {
+                search.report.path = Some(search.path(set[0]));
             }
             search.report.complete.insert(history);
         }
     }
     for (i, state, cut_short) in fails {
         let name = search.properties.of(search.liveness[i]).0.to_string();
-        let moves = search.way(state);
+        let moves = search.path(state);
         let clock = depends_on_clock(&search.world.system.protocol, &name)
             .then_some("`now_ms()` no longer advances at the end");
         let why: Vec<&str> = cut_short.into_iter().chain(clock).collect();

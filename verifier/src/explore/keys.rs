@@ -31,7 +31,7 @@
 //! - a tick takes several inputs, or the clock advances;
 //! - histories or the ends of runs are needed.
 
-use crate::world::{Move, State, World};
+use crate::model::{Move, State, World};
 use anabranch_lang::ir::{Protocol, RelId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,6 +97,6 @@ impl World {
             && !scope.histories
             && scope.pause == 0
             && state.clients.iter().enumerate().all(|(c, a)| !a.doubt || a.op as usize >= self.calls[c].len())
-            && (0..state.locals.len()).all(|node| !self.restless(state.locals[node]))
+            && (0..state.locals.len()).all(|node| !self.has_tick_due(state.locals[node]))
     }
 }

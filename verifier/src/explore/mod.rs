@@ -1,4 +1,4 @@
-//! The bounded model checker: explores every order of events that a [`World`](crate::world::World) permits.
+//! The bounded model checker: explores every order of events that a [`World`](crate::model::World) permits.
 //!
 //! Visited states are stored as 128-bit hashes, or in full ([`Options::exact`]). The search is breadth-first by
 //! default, so counterexamples are shortest. There are three reductions, each tested against the search without it:
@@ -28,7 +28,7 @@ mod subject;
 pub use outcome::{Exploration, Outcome, Searched, Searches, WiderScope};
 pub use settings::Settings;
 
-use crate::world::{History, Move};
+use crate::model::{History, Move};
 use anabranch_core::count;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -73,7 +73,7 @@ pub struct Options {
     pub all: bool,
     /// Whether to skip the protocol's properties.
     pub without_properties: bool,
-    /// A history to find a path to ([`Report::way`]). If `ends` is set, it must be the history of a complete run.
+    /// A history to find a path to ([`Report::path`]). If `ends` is set, it must be the history of a complete run.
     pub goal: Option<History>,
 }
 
@@ -193,7 +193,7 @@ pub struct Report {
     /// The histories of complete runs, if [`Options::ends`] is set.
     pub complete: BTreeSet<History>,
     /// The path to [`Options::goal`], if one was found.
-    pub way: Option<Vec<Move>>,
+    pub path: Option<Vec<Move>>,
     /// The number of macro-steps that engines executed, and the number of distinct node states.
     pub effort: (usize, usize),
 }

@@ -1,7 +1,7 @@
 //! The results of a model-checking session.
 
 use super::{Report, Verdict};
-use crate::world::System;
+use crate::model::System;
 use std::collections::BTreeMap;
 
 /// The outcome of model checking.

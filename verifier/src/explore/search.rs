@@ -2,9 +2,9 @@
 
 use super::canon::{Canon, plain};
 use super::{Bound, Found, Options, Order, Report, ends, keys, sleep};
+use crate::model::intern::mix;
+use crate::model::{History, Move, Moved, STEP, State, World};
 use crate::property::Properties;
-use crate::world::intern::mix;
-use crate::world::{History, Move, Moved, STEP, State, World};
 use anabranch_lang::ir::PropertyKind;
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
@@ -88,9 +88,9 @@ pub(crate) fn guided(
     guide: &mut Guide<'_>,
 ) -> (Report, BTreeSet<(u32, u32)>) {
     let options = Options { symmetry: false, sleep: false, without_properties: true, ..options };
-    let usual = std::mem::replace(&mut world.patience, cost);
+    let usual = std::mem::replace(&mut world.cost_limit, cost);
     let found = search_once(world, &options, from, guide);
-    world.patience = usual;
+    world.cost_limit = usual;
     found
 }
 
@@ -102,8 +102,8 @@ fn search_once(
 ) -> (Report, BTreeSet<(u32, u32)>) {
     let properties =
         if options.without_properties { world.system.no_properties() } else { world.system.properties() };
-    let of = |wanted: fn(PropertyKind) -> bool| {
-        (0..properties.len()).filter(|i| wanted(properties.of(*i).1)).collect::<Vec<_>>()
+    let of = |is_match: fn(PropertyKind) -> bool| {
+        (0..properties.len()).filter(|i| is_match(properties.of(*i).1)).collect::<Vec<_>>()
     };
     let waiting = of(|k| k == PropertyKind::Sometimes).into_iter().collect();
     let liveness = of(|k| matches!(k, PropertyKind::Eventually { .. }));
@@ -184,7 +184,7 @@ impl Search<'_> {
         let world = &*self.world;
         let fact = |f: u32, tag: u64| {
             let fact = world.facts.get(f);
-            mix(crate::draw::hash(&fact.row, u64::from(fact.rel.0)), tag)
+            mix(crate::tick_values::hash(&fact.row, u64::from(fact.rel.0)), tag)
         };
         let mut sum: (u64, u64) = (0, 0);
         let mut feed = |word: u64| sum = (mix(sum.0, word), mix(sum.1, !word));
@@ -202,8 +202,8 @@ impl Search<'_> {
         for client in &state.clients {
             feed(u64::from(client.op) << 1 | u64::from(client.doubt));
             feed(u64::from(client.repeats));
-            client.told.iter().for_each(|(op, answer)| {
-                feed(crate::draw::hash(&world.answers.get(*answer).values, u64::from(*op)));
+            client.responses.iter().for_each(|(op, answer)| {
+                feed(crate::tick_values::hash(&world.answers.get(*answer).values, u64::from(*op)));
             });
         }
         state.spent.iter().for_each(|n| feed(u64::from(*n)));
@@ -235,21 +235,21 @@ impl Search<'_> {
             self.waiting.iter().copied().filter(|i| self.world.holds(state, &self.properties, *i)).collect();
         self.waiting.retain(|i| !held.contains(i));
         if let Some(violation) = self.world.violation(state, &self.properties) {
-            let moves = self.way(number);
+            let moves = self.path(number);
             self.report.violations.push(Found { name: violation.name, message: violation.message, moves });
             if !self.options.all {
                 self.report.stopped = Some(Bound::Found);
                 return false;
             }
         }
-        let wanted = |goal: &History| !self.options.ends && self.world.history(state.history) == goal;
-        if self.options.goal.as_ref().is_some_and(wanted) {
-            self.report.way = Some(self.way(number));
+        let is_match = |goal: &History| !self.options.ends && self.world.history(state.history) == goal;
+        if self.options.goal.as_ref().is_some_and(is_match) {
+            self.report.path = Some(self.path(number));
             self.report.stopped = Some(Bound::Found);
             return false;
         }
-        let looked = self.report.transitions + STEP * (self.world.effort().0 - self.steps);
-        if self.report.states >= self.options.max_states || looked > self.world.patience {
+        let cost = self.report.transitions + STEP * (self.world.effort().0 - self.steps);
+        if self.report.states >= self.options.max_states || cost > self.world.cost_limit {
             self.report.stopped = Some(Bound::States);
             return false;
         }
@@ -266,7 +266,7 @@ impl Search<'_> {
     pub fn broken(&mut self, from: u32, chosen: &Move, message: String) -> bool {
         let known = self.report.violations.iter().any(|f| f.message == message);
         if !known {
-            let mut moves = self.way(from);
+            let mut moves = self.path(from);
             moves.push(chosen.clone());
             self.report.violations.push(Found { name: "broken".into(), message, moves });
         }
@@ -305,7 +305,7 @@ impl Search<'_> {
                 Order::Depth => work.pop_back(),
             };
             let Some((number, state, depth)) = next else { return };
-            if self.world.is_wider(&state, self.options.max_states.min(self.world.patience / STEP)) {
+            if self.world.is_wider(&state, self.options.max_states.min(self.world.cost_limit / STEP)) {
                 self.report.stopped = Some(Bound::States);
                 return;
             }
@@ -385,7 +385,7 @@ impl Search<'_> {
     }
 
     /// The path from the initial state to the visited state `number`.
-    pub fn way(&mut self, number: u32) -> Vec<Move> {
+    pub fn path(&mut self, number: u32) -> Vec<Move> {
         let mut places = Vec::new();
         let mut at = number;
         while at != 0 {
@@ -394,15 +394,15 @@ impl Search<'_> {
             at = parent;
         }
         let mut state = self.world.first();
-        let (mut way, mut moves) = (Vec::new(), Vec::new());
+        let (mut path, mut moves) = (Vec::new(), Vec::new());
         for place in places.iter().rev() {
             self.world.moves(&state, &mut moves);
             let chosen = moves[*place as usize].clone();
             let moved = self.world.make(&state, &chosen).expect("it was made before");
             state = moved.state.expect("it led to a state");
-            way.push(chosen);
+            path.push(chosen);
         }
-        way
+        path
     }
 
     fn conclude(mut self) -> (Report, BTreeSet<(u32, u32)>) {

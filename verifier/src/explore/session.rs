@@ -4,13 +4,13 @@ use super::outcome::{Exploration, Outcome, Searched, Searches, WiderScope};
 use super::search::search;
 use super::{Bound, Options, Settings, Verdict};
 use crate::engine::{Panic, catch_quietly};
+use crate::model::coverage::{texts_of, unfired_rules};
+use crate::model::local::SEEDS;
+use crate::model::retries::outlast_clients;
+use crate::model::{Scope, SetupError, System, World, flow};
 use crate::workload::enumerate::Enumeration;
 use crate::workload::explicit::{check_addresses, placed, print_requests};
 use crate::workload::{Call, Constants, Request, parse_requests};
-use crate::world::coverage::{silent, texts_of};
-use crate::world::local::SEEDS;
-use crate::world::retries::outlast_clients;
-use crate::world::{Scope, SetupError, System, World, flow};
 use anabranch_lang::ir::{self, RoleId};
 
 /// The bound on the states of each wider scope.
@@ -28,7 +28,7 @@ impl Settings {
         let lists = Enumeration {
             protocol: &system.protocol,
             layout: &system.layout,
-            parting: system.parting,
+            ignored_route_bits: system.ignored_route_bits,
             requests,
             explicit: &explicit,
             length: self.requests,
@@ -39,7 +39,7 @@ impl Settings {
                 Ok(searches) => searches?,
                 Err(Panic(message)) => return Ok(Outcome::Panic(message)),
             };
-        let unfired_rules = texts_of(&system.protocol, silent([&system].into_iter()));
+        let unfired_rules = texts_of(&system.protocol, unfired_rules([&system].into_iter()));
         Ok(Outcome::Explored(Box::new(Exploration { system, searches, wider, unfired_rules })))
     }
 
@@ -142,7 +142,7 @@ impl Settings {
             timers: self.timers,
             limits: self.limits.clone(),
             repeats: self.repeats,
-            hasty: self.repeats.saturating_sub(1),
+            early_repeats: self.repeats.saturating_sub(1),
             together: self.together,
             ..Scope::default()
         };
@@ -169,7 +169,7 @@ impl Settings {
         let options = Options {
             keys: self
                 .keys
-                .filter(|_| world.scope.hasty == 0)
+                .filter(|_| world.scope.early_repeats == 0)
                 .map(|find| find(&world.system.protocol))
                 .unwrap_or_default(),
             max_states,

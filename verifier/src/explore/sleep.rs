@@ -7,7 +7,7 @@
 use super::Bound;
 use super::keys::{self, Keys};
 use super::search::Search;
-use crate::world::{Move, State, World};
+use crate::model::{Move, State, World};
 use std::rc::Rc;
 
 struct Frame {
@@ -132,14 +132,14 @@ fn independent(world: &mut World, state: &State, keys: &Keys, a: &Move, b: &Move
     }
     if world.scope.histories {
         // The state records which responses preceded the receipt of a request.
-        let (asks, tells) = world.shows(state, *m, f, *c);
-        let (asked, told) = world.shows(state, *n, g, *d);
-        if asks && told || tells && asked {
+        let (asks, responds) = world.shows(state, *m, f, *c);
+        let (asked, responded) = world.shows(state, *n, g, *d);
+        if asks && responded || responds && asked {
             return false;
         }
     }
     // Two responses may go to the same client, which takes only the first.
-    let (_, tells) = world.shows(state, *m, f, *c);
-    let (_, told) = world.shows(state, *n, g, *d);
-    !(tells && told)
+    let (_, responds) = world.shows(state, *m, f, *c);
+    let (_, responded) = world.shows(state, *n, g, *d);
+    !(responds && responded)
 }

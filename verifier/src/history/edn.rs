@@ -20,7 +20,7 @@ pub fn write(history: &History) -> String {
     let mut out = String::new();
     let mut asked: BTreeMap<Process, &Value> = BTreeMap::new();
     for event in &history.events {
-        let told = match event.kind {
+        let shown = match event.kind {
             Kind::Invoke => {
                 asked.insert(event.process, &event.value);
                 &event.value
@@ -40,7 +40,7 @@ pub fn write(history: &History) -> String {
             event.process.0,
             keyword(&event.f),
         );
-        value(told, &mut out);
+        value(shown, &mut out);
         if let Some(error) = &event.error {
             out.push_str(", :error ");
             string(error, &mut out);

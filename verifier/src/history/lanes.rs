@@ -91,8 +91,8 @@ fn operation(text: &str) -> Result<(String, Value, Value), String> {
     let Some(first) = words.first() else { return Err("an operation has a name".into()) };
     if first.contains(['+', '=', ':']) {
         let asked = words.iter().map(|w| step(w, false)).collect::<Result<Vec<_>, _>>()?;
-        let told = words.iter().map(|w| step(w, true)).collect::<Result<Vec<_>, _>>()?;
-        return Ok(("txn".into(), Value::List(asked.into()), Value::List(told.into())));
+        let results = words.iter().map(|w| step(w, true)).collect::<Result<Vec<_>, _>>()?;
+        return Ok(("txn".into(), Value::List(asked.into()), Value::List(results.into())));
     }
     let arrow = words.iter().position(|w| w == "->");
     let args =
@@ -110,13 +110,13 @@ fn operation(text: &str) -> Result<(String, Value, Value), String> {
     Ok((first.clone(), args, reply))
 }
 
-fn step(word: &str, told: bool) -> Result<Value, String> {
+fn step(word: &str, with_result: bool) -> Result<Value, String> {
     let at = word.find(['+', '=', ':']).ok_or("a step is x+1, x=1 or x:1")?;
     let (key, rest) = (Value::str(&word[..at]), value(&word[at + 1..])?);
     let (index, name, second) = match word.as_bytes()[at] {
         b'+' => (0, "append", rest),
         b'=' => (1, "w", rest),
-        _ => (2, "r", if told { rest } else { Value::Option(None) }),
+        _ => (2, "r", if with_result { rest } else { Value::Option(None) }),
     };
     Ok(Value::Variant(index, name.into(), [key, second].into()))
 }

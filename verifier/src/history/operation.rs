@@ -164,9 +164,9 @@ mod tests {
     #[test]
     fn invocations_find_their_completions() {
         let ops = sample().operations().unwrap();
-        let told: Vec<String> = ops.iter().map(|o| o.to_string()).collect();
+        let printed: Vec<String> = ops.iter().map(|o| o.to_string()).collect();
         assert_eq!(
-            told,
+            printed,
             [
                 r#"[0] p0 put("k", 1) ok"#,
                 r#"[1] p1 get("k") unknown"#,
@@ -204,10 +204,10 @@ mod tests {
             let name = if op.f == "put" { "write" } else { "read" };
             (**key == *"k").then(|| (name.to_owned(), Value::Unit, op.outcome.clone()))
         });
-        let told: Vec<String> =
+        let printed: Vec<String> =
             register.unwrap().operations().unwrap().iter().map(|o| o.to_string()).collect();
         assert_eq!(
-            told,
+            printed,
             [
                 "[0] p0 write() ok",
                 "[1] p1 read() unknown",

@@ -7,11 +7,11 @@
 //! and `collect` aggregate over combinations. An item of a `for` counts as a row; `if` and `let` do not.
 
 use super::Program;
+use super::derivations::{Derivations, add};
 use super::walk::{self, exprs_of, head_exprs};
-use super::ways::{Ways, add};
-use crate::draw::{self, Minter};
 use crate::engine::MAX_DERIVATIONS;
 use crate::engine::{Facts, Row};
+use crate::tick_values::{self, Minter};
 use anabranch_core::node::TickArgs;
 use anabranch_core::value::Value;
 use anabranch_lang::expr;
@@ -42,7 +42,7 @@ pub struct World<'a> {
     pub last: &'a Facts,
     pub kept: &'a Facts,
     /// The derivation counts of events, where needed.
-    pub ways: &'a Ways,
+    pub derivations: &'a Derivations,
     /// The expressions that have had an arithmetic error in this tick.
     pub errors: &'a Errors,
 }
@@ -60,7 +60,7 @@ pub struct Moment {
 pub struct Binding<'p> {
     vars: Vec<(&'p str, Value)>,
     /// The number of derivations: the product of the counts of the matched rows.
-    pub ways: u32,
+    pub derivations: u32,
     /// The first column of the first positive event, from which generated ids take their route.
     key: Option<Value>,
     /// Whether that event has been matched yet.
@@ -69,7 +69,7 @@ pub struct Binding<'p> {
 
 impl<'p> Binding<'p> {
     fn empty() -> Binding<'p> {
-        Binding { vars: Vec::new(), ways: 1, key: None, driven: false }
+        Binding { vars: Vec::new(), derivations: 1, key: None, driven: false }
     }
 
     pub fn get(&self, name: &str) -> Option<&Value> {
@@ -92,7 +92,7 @@ impl<'p> Binding<'p> {
     pub fn of_group(&self, group: &BTreeSet<&str>) -> Binding<'p> {
         let mut vars: Vec<_> = self.vars.iter().filter(|(n, _)| group.contains(n)).cloned().collect();
         vars.sort_by_key(|(n, _)| *n);
-        Binding { vars, key: None, driven: true, ways: 1 }
+        Binding { vars, key: None, driven: true, derivations: 1 }
     }
 
     /// The values of all variables.
@@ -143,14 +143,14 @@ impl Program {
             return self.solve_from(start, &rule.body, world, moment);
         };
         let found = self.solve_from(start, &rule.body[..n], world, moment);
-        let mut found = match draws(&rule.body[..n]) {
+        let mut found = match generates_values(&rule.body[..n]) {
             false => found,
             true => {
                 let mut seen: BTreeMap<_, usize> = BTreeMap::new();
                 let mut first: Vec<Binding<'p>> = Vec::new();
                 for b in found {
                     match seen.get(&(b.tuple(), b.key.clone())) {
-                        Some(at) => add(&mut first[*at].ways, b.ways),
+                        Some(at) => add(&mut first[*at].derivations, b.derivations),
                         None => {
                             seen.insert((b.tuple(), b.key.clone()), first.len());
                             first.push(b);
@@ -180,12 +180,12 @@ impl Program {
     /// Whether a rule of an `on` block has no arithmetic error in the expressions that depend only on the block's
     /// prefix, and are preceded only by conditions. If it has one, the whole block does nothing for that match.
     fn has_values(&self, rule: &Rule, n: usize, b: &Binding<'_>, world: &World<'_>, moment: Moment) -> bool {
-        let told = |e: &Expr| {
+        let is_evaluable = |e: &Expr| {
             e.holes.is_empty() && e.vars.iter().all(|v| b.get(v).is_some()) && expr::is_call_free(&e.tokens.0)
         };
         for literal in &rule.body[n..] {
             match literal {
-                Literal::If(e) if told(e) => match self.eval(e, b, &[], world, moment) {
+                Literal::If(e) if is_evaluable(e) => match self.eval(e, b, &[], world, moment) {
                     Some(Value::Bool(true)) => {}
                     Some(_) => return true,
                     None => return false,
@@ -195,7 +195,7 @@ impl Program {
             }
         }
         let exprs = head_exprs(&rule.head);
-        exprs.into_iter().filter(|e| told(e)).all(|e| self.eval(e, b, &[], world, moment).is_some())
+        exprs.into_iter().filter(|e| is_evaluable(e)).all(|e| self.eval(e, b, &[], world, moment).is_some())
     }
 
     /// All combinations that satisfy a body.
@@ -283,9 +283,9 @@ impl Program {
                             found.driven = true;
                             found.key = routing_value(atom, row);
                         }
-                        if let Some(ways) = world.ways.get(&atom.rel) {
-                            let given = ways.get(row).copied().unwrap_or(0);
-                            found.ways = found.ways.saturating_mul(given).min(MAX_DERIVATIONS);
+                        if let Some(derivations) = world.derivations.get(&atom.rel) {
+                            let given = derivations.get(row).copied().unwrap_or(0);
+                            found.derivations = found.derivations.saturating_mul(given).min(MAX_DERIVATIONS);
                         }
                         out.push(found);
                     }
@@ -429,17 +429,17 @@ impl Program {
                 Hole::Unique => {
                     let minter =
                         Minter::new(self.ids, self.node, moment.incarnation, moment.tick, moment.args.seed);
-                    Value::Id(draw::unique(
+                    Value::Id(tick_values::unique(
                         minter,
-                        self.drawing(e.leaf),
+                        self.generating_leaf(e.leaf),
                         i,
                         &self.identity(binding),
                         binding.key.as_ref(),
                     ))
                 }
-                Hole::Random => Value::Int(i128::from(draw::random(
+                Hole::Random => Value::Int(i128::from(tick_values::random(
                     moment.args.seed,
-                    self.drawing(e.leaf),
+                    self.generating_leaf(e.leaf),
                     i,
                     &self.identity(binding),
                 ))),
@@ -452,8 +452,12 @@ impl Program {
     }
 
     /// The leaf id from which an expression's generated values are derived.
-    fn drawing(&self, leaf: LeafId) -> LeafId {
-        if self.generating.is_some() { LeafId(0) } else { self.same_draw.get(&leaf).copied().unwrap_or(leaf) }
+    fn generating_leaf(&self, leaf: LeafId) -> LeafId {
+        if self.generating.is_some() {
+            LeafId(0)
+        } else {
+            self.same_generator.get(&leaf).copied().unwrap_or(leaf)
+        }
     }
 
     /// The values of a binding on which generated values depend.
@@ -488,7 +492,7 @@ fn routing_value(atom: &Atom, row: &Row) -> Option<Value> {
 }
 
 /// Whether a body calls `unique()` or `random()`.
-fn draws(body: &[Literal]) -> bool {
+fn generates_values(body: &[Literal]) -> bool {
     let mut all = Vec::new();
     exprs_of(body, &mut all);
     all.iter().any(|e| e.holes.iter().any(|h| matches!(h, Hole::Unique | Hole::Random)))
@@ -496,7 +500,7 @@ fn draws(body: &[Literal]) -> bool {
 
 /// Maps each expression in an `on` block's prefix to the same expression in the block's first rule. Every rule has its
 /// own copy of the prefix, with its own leaf ids.
-pub fn same_draws(protocol: &Protocol) -> BTreeMap<LeafId, LeafId> {
+pub fn same_generators(protocol: &Protocol) -> BTreeMap<LeafId, LeafId> {
     let mut first: BTreeMap<GroupId, Vec<&Expr>> = BTreeMap::new();
     let mut same = BTreeMap::new();
     for rule in &protocol.rules {

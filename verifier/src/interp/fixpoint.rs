@@ -2,11 +2,11 @@
 
 use super::Program;
 use super::body::{Moment, Versions, World, is_idle};
+use super::derivations::Derivations;
 use super::head::rows;
 use super::strata::Stratum;
 use super::table::Conflict;
 use super::walk::atoms;
-use super::ways::Ways;
 use crate::engine::{Facts, Row, endless};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, TickArgs};
@@ -71,11 +71,11 @@ impl Program {
                 self.put(&mut now, *rel, row.clone(), None, &mut origins)?;
             }
         }
-        let (Versions { before, last, kept, errors }, ways) = (*versions, &Ways::new());
+        let (Versions { before, last, kept, errors }, derivations) = (*versions, &Derivations::new());
         for stratum in &self.strata {
             self.give_outputs(&stratum.outputs, machines, &mut now)?;
             self.until_nothing_changes(stratum, |rule, rel, exprs| {
-                let world = World { now: &now, before, last, kept, ways, errors };
+                let world = World { now: &now, before, last, kept, derivations, errors };
                 let mut changed = false;
                 for row in self.derived(rule, exprs, &world, moment) {
                     changed |= self.put(&mut now, rel, row, Some(rule.place), &mut origins)?;
@@ -135,7 +135,7 @@ impl Program {
             let next = self.protocol.machines[id.index()].next;
             state.insert(next, [vec![Value::Int(i128::from(machine.next))]].into());
         }
-        let (none, ways) = (&Facts::new(), &Ways::new());
+        let (none, derivations) = (&Facts::new(), &Derivations::new());
         let moment = Moment { args: TickArgs { now_ms: 0, seed: 0 }, incarnation: 0, tick: 0 };
         for stratum in &self.strata {
             let evaluated = self.until_nothing_changes(stratum, |rule, rel, exprs| {
@@ -147,7 +147,7 @@ impl Program {
                     before: none,
                     last: none,
                     kept: none,
-                    ways,
+                    derivations,
                     errors: &Default::default(),
                 };
                 let mut changed = false;

@@ -2,10 +2,10 @@
 
 use super::Program;
 use super::body::{Binding, Moment, World};
-use super::ways::add;
-use crate::draw;
+use super::derivations::add;
 use crate::engine::Row;
 use crate::eval::symbol::number;
+use crate::tick_values;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ pub type HeadRows = BTreeMap<Vec<Option<Value>>, u32>;
 /// Rows of a head that has no `_`.
 pub fn rows(rows: HeadRows) -> impl Iterator<Item = (Row, u32)> {
     let value = |v: Option<Value>| v.expect("no `_` in this head");
-    rows.into_iter().map(move |(row, ways)| (row.into_iter().map(value).collect(), ways))
+    rows.into_iter().map(move |(row, derivations)| (row.into_iter().map(value).collect(), derivations))
 }
 
 impl Program {
@@ -51,7 +51,7 @@ impl Program {
             let mut rows = HeadRows::new();
             for b in &found {
                 if let Some(row) = row(b, &[]) {
-                    add(rows.entry(row).or_default(), b.ways);
+                    add(rows.entry(row).or_default(), b.derivations);
                 }
             }
             return rows;
@@ -81,7 +81,7 @@ impl Program {
                     let value = match a.function {
                         // These number all bindings of the tick, across groups.
                         AggregateFn::Index => {
-                            let order = |t: &Vec<Value>| (draw::hash(t, moment.args.seed), t.clone());
+                            let order = |t: &Vec<Value>| (tick_values::hash(t, moment.args.seed), t.clone());
                             Value::Int(place(self.identity(b), found.iter().map(|b| self.identity(b)), order))
                         }
                         AggregateFn::IndexBy => {
@@ -160,7 +160,7 @@ fn aggregate(function: AggregateFn, all: &[Vec<Value>], seed: u64) -> Value {
             Value::List(items.into())
         }
         AggregateFn::Choose => {
-            let lot = |x: &&Value| (draw::hash(std::slice::from_ref(*x), seed), (*x).clone());
+            let lot = |x: &&Value| (tick_values::hash(std::slice::from_ref(*x), seed), (*x).clone());
             first().min_by_key(lot).expect("groups are not empty").clone()
         }
         AggregateFn::FirstGap => {

@@ -18,7 +18,7 @@
 //! # A tick ([`Engine::tick`])
 //! 1. *now* is the least fixpoint of *before*'s tables, the tick's events and the `<=` rules, stratum by stratum
 //!    ([`fixpoint`]).
-//! 2. The derivations of events in *now* are counted ([`ways`]). All `<+`, `<-` and `<~` rules are evaluated once
+//! 2. The derivations of events in *now* are counted ([`derivations`]). All `<+`, `<-` and `<~` rules are evaluated once
 //!    ([`schedule`]). They read *now*, and no rule of this tick sees their effects.
 //! 3. The deletions produce *kept*. The `<+` rows then produce *after*, which is the next *before*. `<+` takes
 //!    precedence over `<-`: a row that is both deleted and scheduled is unchanged.
@@ -28,6 +28,7 @@
 //! The caller decides which partitions receive a message ([`crate::routing`]).
 
 mod body;
+mod derivations;
 mod fixpoint;
 mod head;
 mod machines;
@@ -36,7 +37,6 @@ mod strata;
 mod table;
 mod timers;
 mod walk;
-mod ways;
 
 #[cfg(test)]
 mod tests;
@@ -46,13 +46,13 @@ use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
+use derivations::Derivations;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use timers::Waits;
-use ways::Ways;
 
 pub use crate::engine::MAX_DERIVATIONS;
-pub use ways::DerivationCounter;
+pub use derivations::DerivationCounter;
 
 /// The reference interpreter of one node.
 #[derive(Clone)]
@@ -64,10 +64,10 @@ pub struct Interp {
     last: Arc<Facts>,
     /// That state after its deletions, before its `<+`.
     kept: Arc<Facts>,
-    /// The event rows that the last tick scheduled with `<+`. `scheduled_ways` has their derivation counts, where
+    /// The event rows that the last tick scheduled with `<+`. `scheduled_derivations` has their derivation counts, where
     /// needed.
     scheduled: Facts,
-    scheduled_ways: Ways,
+    scheduled_derivations: Derivations,
     machines: BTreeMap<MachineId, MachineState>,
     waits: Waits,
     incarnation: u64,
@@ -99,9 +99,9 @@ pub(crate) struct Program {
     pub ids: Ids,
     /// `<=` rules by stratum.
     pub strata: Vec<strata::Stratum>,
-    /// See [`body::same_draws`].
-    pub same_draw: BTreeMap<LeafId, LeafId>,
-    /// The events whose derivations are counted: see [`ways`].
+    /// See [`body::same_generators`].
+    pub same_generator: BTreeMap<LeafId, LeafId>,
+    /// The events whose derivations are counted: see [`derivations`].
     pub counted: BTreeSet<RelId>,
     /// A tick fails if a relation has more rows than this.
     pub bound: usize,
@@ -125,14 +125,14 @@ impl Interp {
         setup: &Setup,
         defaults: &BTreeMap<String, Value>,
     ) -> Interp {
-        let role = RoleId(u32::from(setup.seat.role));
+        let role = RoleId(u32::from(setup.position.role));
         let mut params = defaults.clone();
         params.extend(setup.params.clone());
-        let env = Env { layout: setup.layout.clone(), seat: setup.seat, params };
+        let env = Env { layout: setup.layout.clone(), position: setup.position, params };
         let strata = strata::strata(&protocol, role).unwrap_or_else(|e| panic!("{e}"));
-        let node = setup.layout.index(setup.seat).0;
-        let same_draw = body::same_draws(&protocol);
-        let counted = ways::counted(&protocol, role);
+        let node = setup.layout.index(setup.position).0;
+        let same_generator = body::same_generators(&protocol);
+        let counted = derivations::counted(&protocol, role);
         let program = Arc::new(Program {
             protocol,
             role,
@@ -141,7 +141,7 @@ impl Interp {
             node,
             ids: setup.ids,
             strata,
-            same_draw,
+            same_generator,
             counted,
             bound: usize::MAX,
             lazy: false,
@@ -155,7 +155,7 @@ impl Interp {
             last: Arc::default(),
             kept: Arc::default(),
             scheduled: Facts::new(),
-            scheduled_ways: Ways::new(),
+            scheduled_derivations: Derivations::new(),
             machines,
             waits: Waits::default(),
             incarnation: setup.incarnation,
@@ -249,7 +249,7 @@ impl Interp {
         self.before = Arc::new(program.state(tables, &self.machines));
         self.last = self.before.clone();
         self.kept = self.before.clone();
-        (self.scheduled, self.scheduled_ways) = (Facts::new(), Ways::new());
+        (self.scheduled, self.scheduled_derivations) = (Facts::new(), Derivations::new());
         self.waits = Waits::default();
         self.tick = 0;
     }
@@ -281,12 +281,12 @@ impl Engine for Interp {
         let errors = &body::Errors::default();
         let versions = body::Versions { before, last, kept, errors };
         let now = program.fixpoint(&events, &versions, &self.machines, moment)?;
-        let world = body::World { now: &now, before, last, kept, ways: &Ways::new(), errors };
-        let ways = program.ways(&self.scheduled_ways, &world, moment);
-        let world = body::World { ways: &ways, ..world };
+        let world = body::World { now: &now, before, last, kept, derivations: &Derivations::new(), errors };
+        let derivations = program.derivations(&self.scheduled_derivations, &world, moment);
+        let world = body::World { derivations: &derivations, ..world };
 
         // Evaluate the `<+`, `<-` and `<~` rules in *now*. Their effects are applied below.
-        let wish = program.wishes(&world, moment, |_| true)?;
+        let effects = program.effects(&world, moment, |_| true)?;
         let stopping = || {
             program
                 .stopping
@@ -298,8 +298,8 @@ impl Engine for Interp {
 
         // Deletions produce `kept`, and insertions then produce `after`. Views are evaluated again for both.
         let machines = program.advance_machines(&self.machines, &now);
-        let less = program.without(program.tables_of(&now), &wish);
-        let more = (!wish.inserted.is_empty()).then(|| program.with(less.clone(), &wish));
+        let less = program.without(program.tables_of(&now), &effects);
+        let more = (!effects.inserted.is_empty()).then(|| program.with(less.clone(), &effects));
         let changed = !program.same_tables(more.as_ref().unwrap_or(&less), &now);
         // A state is a function of its tables and state machines, and most ticks change neither.
         let stay = machines.iter().all(|(id, machine)| machine.next == self.machines[id].next);
@@ -332,17 +332,17 @@ impl Engine for Interp {
             self.fired.iter().for_each(|id| _ = self.watched.remove(id));
         }
 
-        let deferred = changed || wish.events.values().any(|rows| !rows.is_empty());
+        let deferred = changed || effects.events.values().any(|rows| !rows.is_empty());
         let waiting = self.waits.settle(program, &after, &input.fired, input.args);
         let facts = program.facts(&now);
 
         self.last = Arc::new(program.state_of(now));
         self.kept = kept;
         self.before = after;
-        (self.scheduled, self.scheduled_ways) = (wish.events, wish.ways);
+        (self.scheduled, self.scheduled_derivations) = (effects.events, effects.derivations);
         self.machines = machines;
         self.tick += 1;
-        Ok(Outcome { facts, sent: wish.sent, answered: wish.answered, deferred, waiting })
+        Ok(Outcome { facts, sent: effects.sent, answered: effects.answered, deferred, waiting })
     }
 
     fn resting(&self) -> Facts {

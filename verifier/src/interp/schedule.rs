@@ -2,9 +2,9 @@
 
 use super::Program;
 use super::body::{Moment, World, is_idle, rows_of};
+use super::derivations::{Derivations, add};
 use super::head::rows;
 use super::table::{Conflict, is_lattice, same_key};
-use super::ways::{Ways, add};
 use crate::engine::{Answer, Answered, Facts, Row, Sent};
 use crate::eval::symbol;
 use anabranch_core::code::forgets;
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The insertions, deletions, messages and responses that a tick's rules request.
 #[derive(Default, Debug)]
-pub struct Wish {
+pub struct Effects {
     /// Rows of *now* that `<-` rules match.
     deleted: Facts,
     /// `<+` rows of tables.
@@ -24,7 +24,7 @@ pub struct Wish {
     /// `<+` rows of events: events of the next tick.
     pub events: Facts,
     /// The derivation counts of `events`, where needed.
-    pub ways: Ways,
+    pub derivations: Derivations,
     /// The messages, each with its number of derivations.
     pub sent: BTreeMap<Sent, u32>,
     pub answered: BTreeSet<Answered>,
@@ -32,29 +32,32 @@ pub struct Wish {
 
 impl Program {
     /// Evaluates in *now* the rules that `which` selects, except for `<=` rules.
-    pub fn wishes(
+    pub fn effects(
         &self,
         world: &World<'_>,
         moment: Moment,
         which: impl Fn(&Rule) -> bool,
-    ) -> Result<Wish, Broken> {
-        let mut wish = Wish::default();
+    ) -> Result<Effects, Broken> {
+        let mut effects = Effects::default();
         for (_, rule) in
             self.protocol.rules_of(self.role).filter(|(_, rule)| which(rule) && !is_idle(rule, world.now))
         {
-            let ways = |args: &[Expr], more: &[&Expr]| {
+            let derivations = |args: &[Expr], more: &[&Expr]| {
                 let exprs: Vec<Option<&Expr>> = args.iter().chain(more.iter().copied()).map(Some).collect();
                 rows(self.head_rows(rule, &exprs, world, moment))
             };
-            let plain = |args: &[Expr], more: &[&Expr]| ways(args, more).map(|(row, _)| row);
+            let plain = |args: &[Expr], more: &[&Expr]| derivations(args, more).map(|(row, _)| row);
             match &rule.head {
                 Head::Now { .. } | Head::Nothing => {}
                 Head::Next { rel, args } => {
                     let table = self.protocol.relation(*rel).is_table();
-                    let into = if table { &mut wish.inserted } else { &mut wish.events };
-                    for (row, n) in ways(args, &[]) {
+                    let into = if table { &mut effects.inserted } else { &mut effects.events };
+                    for (row, n) in derivations(args, &[]) {
                         if self.counted.contains(rel) {
-                            add(wish.ways.entry(*rel).or_default().entry(row.clone()).or_default(), n);
+                            add(
+                                effects.derivations.entry(*rel).or_default().entry(row.clone()).or_default(),
+                                n,
+                            );
                         }
                         self.insert(into, *rel, row.clone()).map_err(|Conflict(other)| {
                             let name = &self.protocol.relation(*rel).name;
@@ -78,40 +81,40 @@ impl Program {
                             row.iter().zip(&pattern).all(|(v, p)| p.as_ref().is_none_or(|p| p == v))
                         };
                         let hit = rows_of(world.now, *rel).iter().filter(matches).cloned();
-                        wish.deleted.entry(*rel).or_default().extend(hit);
+                        effects.deleted.entry(*rel).or_default().extend(hit);
                     }
                 }
                 Head::Send { rel, args, to } => {
                     let once = self.protocol.relation(*rel).delivery.is_once();
-                    for (mut row, n) in ways(args, &[to]) {
+                    for (mut row, n) in derivations(args, &[to]) {
                         let to = instance(row.pop());
-                        let known = wish.sent.entry(Sent { rel: *rel, to, row }).or_default();
+                        let known = effects.sent.entry(Sent { rel: *rel, to, row }).or_default();
                         if once { *known = 1 } else { add(known, n) }
                     }
                 }
                 Head::Reply { rel, req, args } => {
                     for mut row in plain(args, &[req]) {
                         let req = request(row.pop());
-                        wish.answered.insert(Answered { rel: *rel, req, answer: Answer::Reply(row) });
+                        effects.answered.insert(Answered { rel: *rel, req, answer: Answer::Reply(row) });
                     }
                 }
                 Head::Refuse { rel, req, error } => {
                     for mut row in plain(&[], &[error, req]) {
                         let req = request(row.pop());
                         let error = row.pop().expect("two expressions");
-                        wish.answered.insert(Answered { rel: *rel, req, answer: Answer::Refuse(error) });
+                        effects.answered.insert(Answered { rel: *rel, req, answer: Answer::Refuse(error) });
                     }
                 }
                 Head::Redirect { rel, req, to } => {
                     for mut row in plain(&[], &[to, req]) {
                         let req = request(row.pop());
                         let to = instance(row.pop());
-                        wish.answered.insert(Answered { rel: *rel, req, answer: Answer::Redirect(to) });
+                        effects.answered.insert(Answered { rel: *rel, req, answer: Answer::Redirect(to) });
                     }
                 }
             }
         }
-        Ok(wish)
+        Ok(effects)
     }
 
     /// The number of rows that each rule selected by `which` derives.
@@ -143,10 +146,10 @@ impl Program {
     /// A row that is both matched by a `<-` and scheduled by a `<+` is left unchanged, so it is not new in the next
     /// tick and causes no deferred tick. A `<+` row of a keyed table replaces the row with its key. In a lattice the
     /// rows are merged instead, so nothing is removed.
-    pub fn without(&self, mut tables: Facts, wish: &Wish) -> Facts {
+    pub fn without(&self, mut tables: Facts, effects: &Effects) -> Facts {
         for (rel, rows) in &mut tables {
             let relation = self.protocol.relation(*rel);
-            let (deleted, inserted) = (rows_of(&wish.deleted, *rel), rows_of(&wish.inserted, *rel));
+            let (deleted, inserted) = (rows_of(&effects.deleted, *rel), rows_of(&effects.inserted, *rel));
             let keyed = relation.key.is_some() && !is_lattice(relation);
             rows.retain(|row| {
                 let replaced = keyed && inserted.iter().any(|new| same_key(relation, new, row));
@@ -157,8 +160,8 @@ impl Program {
     }
 
     /// Inserts the scheduled rows into the tables.
-    pub fn with(&self, mut tables: Facts, wish: &Wish) -> Facts {
-        for (rel, rows) in &wish.inserted {
+    pub fn with(&self, mut tables: Facts, effects: &Effects) -> Facts {
+        for (rel, rows) in &effects.inserted {
             for row in rows {
                 self.insert(&mut tables, *rel, row.clone())
                     .expect("replaced rows are out, and `<+` rows agree");

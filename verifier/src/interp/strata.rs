@@ -80,7 +80,7 @@ pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, NotStra
 }
 
 /// Whether a rule calls `unique()` or `random()`.
-fn draws(rule: &Rule) -> bool {
+fn generates_values(rule: &Rule) -> bool {
     fn in_expr(e: &Expr) -> bool {
         e.holes.iter().any(|hole| match hole {
             Hole::Unique | Hole::Random => true,
@@ -156,7 +156,7 @@ impl Reads<'_> {
         atom.args.iter().zip(columns).any(|(pattern, column)| match (column.lattice, pattern) {
             (None, _) | (_, Pattern::Wild(_)) => false,
             // A generated value depends on all variables, including this one.
-            (Some(_), Pattern::Var(_)) if draws(self.rule) => true,
+            (Some(_), Pattern::Var(_)) if generates_values(self.rule) => true,
             (Some(lattice), Pattern::Var(var)) => !only_upwards(self.rule, &var.name, lattice),
             (Some(_), Pattern::Value(_) | Pattern::Nested(_)) => true,
         })

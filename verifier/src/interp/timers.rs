@@ -2,9 +2,9 @@
 
 use super::Program;
 use super::body::{Moment, World};
-use super::ways::Ways;
-use crate::draw;
+use super::derivations::Derivations;
 use crate::engine::{Facts, Row, Waiting};
+use crate::tick_values;
 use anabranch_core::node::TickArgs;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ impl Waits {
                     anabranch_core::code::delay(value).unwrap_or(1)
                 };
                 let jitter = jitter.as_ref().map_or(0, ms);
-                let extra = draw::hash(&row, args.seed) % jitter.saturating_add(1);
+                let extra = tick_values::hash(&row, args.seed) % jitter.saturating_add(1);
                 let start = |delay_ms: u64| {
                     let due_ms = args.now_ms.saturating_add(delay_ms).saturating_add(extra);
                     Wait { due_ms: Some(due_ms), delay_ms }
@@ -105,7 +105,7 @@ impl Program {
             before: &none,
             last: &none,
             kept: &none,
-            ways: &Ways::new(),
+            derivations: &Derivations::new(),
             errors: &Default::default(),
         };
         let moment = Moment { args: TickArgs { now_ms: 0, seed: 0 }, incarnation: 0, tick: 0 };

@@ -33,7 +33,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug)]
 pub struct NodeState<'a> {
     /// The node.
-    pub seat: NodePosition,
+    pub position: NodePosition,
     /// Its state relations, at least those in [`Properties::reads`].
     pub rows: &'a Facts,
 }
@@ -42,7 +42,7 @@ pub struct NodeState<'a> {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Held {
     /// The node that holds it.
-    pub seat: NodePosition,
+    pub position: NodePosition,
     /// The relation.
     pub rel: RelId,
     /// The row.
@@ -103,7 +103,7 @@ impl Properties {
         layout: Arc<Layout>,
         params: BTreeMap<String, Value>,
     ) -> Properties {
-        let env = Env { layout, seat: NodePosition { role: 0, instance: 0, partition: 0 }, params };
+        let env = Env { layout, position: NodePosition { role: 0, instance: 0, partition: 0 }, params };
         let atoms = protocol.invariants.iter().flat_map(|i| atoms(&i.body));
         let kept = |rel: &RelId| !matches!(protocol.relation(*rel).kind, RelationKind::Instances(_));
         let reads = atoms.map(|(atom, _)| atom.rel).filter(kept).collect();
@@ -140,14 +140,14 @@ impl Properties {
         &self,
         property: usize,
         rel: RelId,
-        seat: NodePosition,
+        position: NodePosition,
         rows: impl Iterator<Item = &'r Value>,
     ) -> Vec<String> {
         let mut read = atoms(&self.protocol.invariants[property].body).into_iter();
         if !read.any(|(atom, _)| atom.rel == rel) {
             return Vec::new();
         }
-        rows.take(3).map(|row| self.show_row(&Held { seat, rel, row: row.columns().to_vec() })).collect()
+        rows.take(3).map(|row| self.show_row(&Held { position, rel, row: row.columns().to_vec() })).collect()
     }
 
     /// A property's positive atoms over state relations, each with its own bit.
@@ -163,7 +163,11 @@ impl Properties {
         for (property, matched) in self.protocol.invariants.iter().zip(matched) {
             for (bit, atom) in self.asks(property) {
                 let fits = |node: &NodeState<'_>| {
-                    node.rows.get(&atom.rel).into_iter().flatten().any(|row| self.fits(atom, node.seat, row))
+                    node.rows
+                        .get(&atom.rel)
+                        .into_iter()
+                        .flatten()
+                        .any(|row| self.fits(atom, node.position, row))
                 };
                 if *matched & bit == 0 && states.iter().any(fits) {
                     *matched |= bit;
@@ -291,7 +295,7 @@ impl Properties {
             "{}({}) at {}",
             self.protocol.relation(held.rel).name,
             values.join(", "),
-            self.show_seat(held.seat)
+            self.show_position(held.position)
         )
     }
 
@@ -331,17 +335,19 @@ impl Properties {
         value.named(&self.protocol.roles.iter().map(|role| &*role.name).collect::<Vec<_>>())
     }
 
-    fn show_seat(&self, seat: NodePosition) -> String {
-        let name = &self.protocol.role(RoleId(u32::from(seat.role))).name;
-        match self.env.layout.roles.get(usize::from(seat.role)) {
-            Some(role) if role.partitions > 1 => format!("{name}.{}.{}", seat.instance, seat.partition),
-            _ => format!("{name}.{}", seat.instance),
+    fn show_position(&self, position: NodePosition) -> String {
+        let name = &self.protocol.role(RoleId(u32::from(position.role))).name;
+        match self.env.layout.roles.get(usize::from(position.role)) {
+            Some(role) if role.partitions > 1 => {
+                format!("{name}.{}.{}", position.instance, position.partition)
+            }
+            _ => format!("{name}.{}", position.instance),
         }
     }
 
     /// The address that `at p` binds for a node.
-    fn location(&self, seat: NodePosition) -> Value {
-        let family = self.protocol.family(RoleId(u32::from(seat.role)));
-        Value::Addr(family.0 as u16, seat.instance)
+    fn location(&self, position: NodePosition) -> Value {
+        let family = self.protocol.family(RoleId(u32::from(position.role)));
+        Value::Addr(family.0 as u16, position.instance)
     }
 }

@@ -16,15 +16,15 @@ pub struct Change {
     /// One of [`Properties::reads`].
     pub rel: RelId,
     /// The inserted rows, in sorted order.
-    pub came: Vec<Row>,
+    pub inserted: Vec<Row>,
     /// The removed rows.
-    pub went: Vec<Row>,
+    pub deleted: Vec<Row>,
 }
 
 /// Tracks, during one run, the rows of all nodes that properties read.
 pub struct Monitor<'p> {
     properties: &'p Properties,
-    seats: Vec<NodePosition>,
+    positions: Vec<NodePosition>,
     rows: Vec<Facts>,
     /// The `sometimes` and `eventually` properties that have held, with their first witness.
     held: BTreeMap<usize, Witness>,
@@ -39,7 +39,7 @@ pub struct Monitor<'p> {
     /// The atoms that have not matched yet, by relation: property, bit and atom.
     open: BTreeMap<RelId, Vec<(usize, u64, &'p Atom)>>,
     /// The nodes whose rows have not been reported yet.
-    untold: BTreeSet<usize>,
+    unreported: BTreeSet<usize>,
     /// The shards that have received a request.
     used_shards: BTreeSet<u32>,
     /// For each `eventually` and shard, a witness if it holds there in the sense of [`Monitor::holding`].
@@ -48,24 +48,24 @@ pub struct Monitor<'p> {
 
 impl<'p> Monitor<'p> {
     /// Creates a monitor for nodes that have no rows yet.
-    pub fn new(properties: &'p Properties, seats: Vec<NodePosition>) -> Monitor<'p> {
-        let rows = vec![Facts::new(); seats.len()];
+    pub fn new(properties: &'p Properties, positions: Vec<NodePosition>) -> Monitor<'p> {
+        let rows = vec![Facts::new(); positions.len()];
         let mut open: BTreeMap<RelId, Vec<_>> = BTreeMap::new();
         for (i, property) in properties.protocol().invariants.iter().enumerate() {
             for (bit, atom) in properties.asks(property) {
                 open.entry(atom.rel).or_default().push((i, bit, atom));
             }
         }
-        let read = |seat: &NodePosition| {
+        let read = |position: &NodePosition| {
             let mut roles =
                 properties.reads().iter().filter_map(|rel| properties.protocol().relation(*rel).role);
-            roles.any(|role| role.index() == usize::from(seat.role))
+            roles.any(|role| role.index() == usize::from(position.role))
         };
         let mut monitor = Monitor {
             properties,
             of_nothing: BTreeSet::new(),
-            untold: (0..seats.len()).filter(|node| read(&seats[*node])).collect(),
-            seats,
+            unreported: (0..positions.len()).filter(|node| read(&positions[*node])).collect(),
+            positions,
             rows,
             held: BTreeMap::new(),
             calm: false,
@@ -84,8 +84,9 @@ impl<'p> Monitor<'p> {
         let properties = self.properties;
         let once = |i: &usize| matches!(properties.of(*i).1, PropertyKind::Eventually { always: false, .. });
         for i in (0..properties.len()).filter(once) {
-            let first = Vec::from_iter(self.seats.iter().map(|seat| (*seat, rows(*seat))));
-            let states = Vec::from_iter(first.iter().map(|(seat, rows)| NodeState { seat: *seat, rows }));
+            let first = Vec::from_iter(self.positions.iter().map(|position| (*position, rows(*position))));
+            let states =
+                Vec::from_iter(first.iter().map(|(position, rows)| NodeState { position: *position, rows }));
             self.of_nothing.extend(properties.holds(i, &states).map(|_| i));
         }
     }
@@ -99,7 +100,7 @@ impl<'p> Monitor<'p> {
     /// Whether evaluating a property now would mistake a node that has not reported yet for an empty one.
     fn lacks_nodes(&self, property: usize) -> bool {
         let mut body = self.properties.protocol().invariants[property].body.iter();
-        !self.untold.is_empty()
+        !self.unreported.is_empty()
             && (self.properties.adds_up(property)
                 || body.any(|l| matches!(l, Literal::Atom(atom) if atom.negated)))
     }
@@ -128,7 +129,7 @@ impl<'p> Monitor<'p> {
 
     /// Records that a node has received a request.
     pub(crate) fn requested(&mut self, node: usize) {
-        self.used_shards.insert(self.seats[node].partition);
+        self.used_shards.insert(self.positions[node].partition);
     }
 
     /// A witness for an `eventually` of a sharded protocol, if it holds in every used shard. With `now` it must hold in
@@ -190,7 +191,11 @@ impl<'p> Monitor<'p> {
     }
 
     fn states(&self) -> Vec<NodeState<'_>> {
-        self.seats.iter().zip(&self.rows).map(|(seat, rows)| NodeState { seat: *seat, rows }).collect()
+        self.positions
+            .iter()
+            .zip(&self.rows)
+            .map(|(position, rows)| NodeState { position: *position, rows })
+            .collect()
     }
 
     /// Reports a node's state after a macro-step. `rows` must include its relations in [`Properties::reads`]; others
@@ -211,9 +216,9 @@ impl<'p> Monitor<'p> {
             for rel in self.properties.reads() {
                 let before = self.rows[node].get(rel).unwrap_or(&none);
                 let after = rows.get(rel).unwrap_or(&none);
-                let came = after.difference(before).cloned().collect();
-                let went = before.difference(after).cloned().collect();
-                changes.push(Change { node, rel: *rel, came, went });
+                let inserted = after.difference(before).cloned().collect();
+                let deleted = before.difference(after).cloned().collect();
+                changes.push(Change { node, rel: *rel, inserted, deleted });
             }
         }
         self.changed(changes)
@@ -230,19 +235,19 @@ impl<'p> Monitor<'p> {
         let mut removed = BTreeSet::new();
         // No change triggers a body that holds from the start, so check everything once all nodes have reported.
         let mut first = false;
-        for Change { node, rel, came, went } in changes {
-            first |= self.untold.remove(&node) && self.untold.is_empty();
-            if came.is_empty() && went.is_empty() {
+        for Change { node, rel, inserted, deleted } in changes {
+            first |= self.unreported.remove(&node) && self.unreported.is_empty();
+            if inserted.is_empty() && deleted.is_empty() {
                 continue;
             }
             let rows = self.rows[node].entry(rel).or_default();
-            went.iter().for_each(|row| _ = rows.remove(row));
-            rows.extend(came.iter().cloned());
-            if !went.is_empty() {
+            deleted.iter().for_each(|row| _ = rows.remove(row));
+            rows.extend(inserted.iter().cloned());
+            if !deleted.is_empty() {
                 removed.insert(rel);
             }
-            if !came.is_empty() {
-                added.push((node, rel, came));
+            if !inserted.is_empty() {
+                added.push((node, rel, inserted));
             }
         }
         if added.is_empty() && removed.is_empty() && !first {
@@ -251,7 +256,7 @@ impl<'p> Monitor<'p> {
         for (node, rel, rows) in &added {
             let Some(open) = self.open.get_mut(rel) else { continue };
             open.retain(|(property, bit, atom)| {
-                let fits = rows.iter().any(|row| self.properties.fits(atom, self.seats[*node], row));
+                let fits = rows.iter().any(|row| self.properties.fits(atom, self.positions[*node], row));
                 self.matched[*property] |= if fits { *bit } else { 0 };
                 !fits
             });

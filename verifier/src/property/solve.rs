@@ -39,7 +39,7 @@ impl<'p> Found<'p> {
 }
 
 fn of_shard<'a>(states: &[NodeState<'a>], shard: u32) -> Vec<NodeState<'a>> {
-    states.iter().filter(|state| state.seat.partition == shard).copied().collect()
+    states.iter().filter(|state| state.position.partition == shard).copied().collect()
 }
 
 impl Properties {
@@ -50,11 +50,12 @@ impl Properties {
         states: &[NodeState<'_>],
         driver: Option<Driver<'_>>,
     ) -> Option<Witness> {
-        let driver = driver.map(|driver| (states[driver.node].seat, driver));
+        let driver = driver.map(|driver| (states[driver.node].position, driver));
         if !self.protocol.is_sharded() {
             return self.solve_among(property, states, driver);
         }
-        let shards = driver.map_or(0..self.shards(), |(seat, _)| seat.partition..seat.partition + 1);
+        let shards =
+            driver.map_or(0..self.shards(), |(position, _)| position.partition..position.partition + 1);
         shards.into_iter().find_map(|shard| self.solve_among(property, &of_shard(states, shard), driver))
     }
 
@@ -76,9 +77,9 @@ impl Properties {
     ) -> Option<Witness> {
         let invariant = &self.protocol.invariants[property];
         let mut found = Found::default();
-        if let Some((seat, Driver { atom, row, .. })) = driver {
+        if let Some((position, Driver { atom, row, .. })) = driver {
             let Literal::Atom(atom) = &invariant.body[atom] else { return None };
-            if !self.take(atom, seat, row, &mut found) {
+            if !self.take(atom, position, row, &mut found) {
                 return None;
             }
         }
@@ -193,7 +194,7 @@ impl Properties {
                 }) || states.iter().any(|state| {
                     self.candidates(atom, state, &found).any(|row| {
                         let mut more = found.clone();
-                        self.take(atom, state.seat, row, &mut more) && go_on(more)
+                        self.take(atom, state.position, row, &mut more) && go_on(more)
                     })
                 })
             }
@@ -240,7 +241,7 @@ impl Properties {
         let start = Found { vars: found.vars.clone(), ..Found::default() };
         self.search(&a.over, 0, None, states, start, &mut |found| {
             let value = a.args.first().map(|e| self.eval(e, states, &found));
-            let rows = found.rows.into_iter().map(|held| (self.location(held.seat), held.rel, held.row));
+            let rows = found.rows.into_iter().map(|held| (self.location(held.position), held.rel, held.row));
             seen.insert((rows.collect(), found.picks, value));
             false
         });
@@ -267,7 +268,7 @@ impl Properties {
             || states.iter().any(|state| {
                 self.candidates(atom, state, found).any(|row| {
                     let mut more = Found { vars: found.vars.clone(), ..Found::default() };
-                    self.take(atom, state.seat, row, &mut more)
+                    self.take(atom, state.position, row, &mut more)
                 })
             })
     }
@@ -280,7 +281,7 @@ impl Properties {
         found: &Found<'_>,
     ) -> impl Iterator<Item = &'a Row> + use<'a> {
         static NONE: BTreeSet<Row> = BTreeSet::new();
-        let own = self.protocol.relation(atom.rel).role.is_none_or(|r| r.0 == u32::from(state.seat.role));
+        let own = self.protocol.relation(atom.rel).role.is_none_or(|r| r.0 == u32::from(state.position.role));
         let rows = state.rows.get(&atom.rel).filter(|_| own).unwrap_or(&NONE);
         let bound = |pattern: &Pattern| match pattern {
             Pattern::Var(var) => found.get(&var.name).cloned(),
@@ -292,22 +293,22 @@ impl Properties {
     }
 
     /// Whether an atom matches a row, ignoring the rest of its property.
-    pub(super) fn fits(&self, atom: &Atom, seat: anabranch_core::node::NodePosition, row: &Row) -> bool {
-        self.take(atom, seat, row, &mut Found::default())
+    pub(super) fn fits(&self, atom: &Atom, position: anabranch_core::node::NodePosition, row: &Row) -> bool {
+        self.take(atom, position, row, &mut Found::default())
     }
 
     /// Matches an atom against a row and the address of its node, and binds the atom's variables.
     fn take<'p>(
         &'p self,
         atom: &'p Atom,
-        seat: anabranch_core::node::NodePosition,
+        position: anabranch_core::node::NodePosition,
         row: &Row,
         found: &mut Found<'p>,
     ) -> bool {
-        let here = atom.at.as_ref().is_none_or(|at| self.unify(at, &self.location(seat), found));
+        let here = atom.at.as_ref().is_none_or(|at| self.unify(at, &self.location(position), found));
         let fits = here && atom.args.iter().zip(row).all(|(p, v)| self.unify(p, v, found));
         if fits {
-            found.rows.push(Held { seat, rel: atom.rel, row: row.clone() });
+            found.rows.push(Held { position, rel: atom.rel, row: row.clone() });
         }
         fits
     }

@@ -3,9 +3,9 @@
 //! The result does not depend on the number of threads: seeds are started in order, and the lowest failing seed is
 //! reported.
 
-use super::check::Check;
 use super::faults::{Faults, Kind, Tally};
 use super::file::Counterexample;
+use super::oracle::Check;
 use super::plan::{Plan, Shape};
 use super::shrink::{Shrunk, shrink};
 use super::tester::Tester;
@@ -206,7 +206,7 @@ pub struct Report {
     /// Faults that happened in each run.
     pub fault_counts: Distribution,
     /// The first seed whose run fell short of [`Options::least_faults`] or [`Options::least_answered`].
-    pub meagre: Option<u64>,
+    pub below_minimum: Option<u64>,
     /// Faults that actually happened.
     pub faults: Tally,
     /// `sometimes` and `eventually` properties that held in some run.
@@ -214,7 +214,7 @@ pub struct Report {
     /// All `sometimes` properties.
     pub sometimes: BTreeSet<String>,
     /// The campaign's coverage of the protocol.
-    pub reach: Coverage,
+    pub coverage: Coverage,
     /// Requests, nodes and rules that were never exercised. These do not fail the campaign.
     pub untried: Vec<Untried>,
     /// Requested faults that cannot happen in this deployment.
@@ -258,14 +258,17 @@ impl Report {
         }
         self.requests[0] += answered;
         let faults = outcome.faults.total();
-        let meagre = faults < options.least_faults || answered < options.least_answered;
-        if meagre && outcome.violation.is_none() && self.meagre.is_none_or(|earlier| seed < earlier) {
-            self.meagre = Some(seed);
+        let below_minimum = faults < options.least_faults || answered < options.least_answered;
+        if below_minimum
+            && outcome.violation.is_none()
+            && self.below_minimum.is_none_or(|earlier| seed < earlier)
+        {
+            self.below_minimum = Some(seed);
         }
         self.answered.add(answered);
         self.fault_counts.add(faults);
         self.faults.merge(&outcome.faults);
-        self.reach.merge(&outcome.reach);
+        self.coverage.merge(&outcome.coverage);
         let names = outcome.held.iter().map(|&i| tester.properties().of(i).0.to_string());
         self.held.extend(names);
     }
@@ -284,10 +287,10 @@ impl Report {
         (0..3).for_each(|i| self.requests[i] += other.requests[i]);
         self.answered.merge(other.answered);
         self.fault_counts.merge(other.fault_counts);
-        self.meagre = least(self.meagre, other.meagre);
+        self.below_minimum = least(self.below_minimum, other.below_minimum);
         self.faults.merge(&other.faults);
         self.held.extend(other.held);
-        self.reach.merge(&other.reach);
+        self.coverage.merge(&other.coverage);
     }
 }
 
@@ -365,7 +368,7 @@ pub fn campaign(
             if besides && outcome.violation.is_none() {
                 plan.vary.speculates = false;
                 let plain = tester.run_compared(&plan);
-                (outcome.reach.fired, outcome.reach.watched) = (plain.reach.fired.clone(), 1);
+                (outcome.coverage.fired, outcome.coverage.watched) = (plain.coverage.fired.clone(), 1);
                 if plain.violation.is_some() {
                     outcome = plain;
                 }
@@ -412,7 +415,7 @@ pub fn campaign(
     }
     let mut left = if found.is_none() && options.compare > 1 { options.watch } else { 0 };
     for number in (0..options.seeds).filter(|number| options.compare > 1 && number % options.compare > 0) {
-        if left == 0 || report.reach.silent(&tester).next().is_none() {
+        if left == 0 || report.coverage.unfired_rules(&tester).next().is_none() {
             break;
         }
         let mut plan = tester.plan(&options.shape, workload, options.first + number);
@@ -423,8 +426,8 @@ pub fn campaign(
             break;
         }
         left = left.saturating_sub(outcome.compared.max(1));
-        report.reach.fired.extend(outcome.reach.fired);
-        report.reach.watched += 1;
+        report.coverage.fired.extend(outcome.coverage.fired);
+        report.coverage.watched += 1;
     }
     report.elapsed = started.elapsed();
     report.failure = found.map(|(seed, plan, outcome)| {
@@ -466,9 +469,9 @@ pub fn must_pass(
     let report = campaign(make, workload, &options, &print_violation);
     let report = report.unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
     if let Some(failure) = &report.failure {
-        let folder = std::env::var_os("ANABRANCH_COUNTEREXAMPLES").unwrap_or("counterexamples".into());
+        let directory = std::env::var_os("ANABRANCH_COUNTEREXAMPLES").unwrap_or("counterexamples".into());
         let saved = make().map_err(|p| p.join("\n")).and_then(|tester| {
-            Counterexample::save(folder.as_ref(), &tester, failure).map_err(|error| error.to_string())
+            Counterexample::save(directory.as_ref(), &tester, failure).map_err(|error| error.to_string())
         });
         match saved {
             Ok(path) => panic!("{failure}\nreplay it with: cargo anabranch replay {}", path.display()),
@@ -511,7 +514,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
         return;
     }
     let off = tester.ir().rules.iter().enumerate().filter(|(_, rule)| properties.is_switched_off(rule));
-    report.untried = report.reach.missing(tester);
+    report.untried = report.coverage.missing(tester);
     report.untried.extend(off.map(|(i, _)| {
         UntriedKind::DisabledRule
             .entry(format!("the rule at {}, which needs another `--param`", tester.place(i)))
@@ -521,7 +524,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
             .untried
             .insert(0, UntriedKind::Other.entry("no call failed: calls fail only while a fault is active"));
     }
-    let [nothing, some] = report.reach.unexercised_properties(tester);
+    let [nothing, some] = report.coverage.unexercised_properties(tester);
     report.vacuous.extend(nothing);
     report.untried.splice(0..0, some.into_iter().map(|text| UntriedKind::Property.entry(text)));
     if report.faults.0.contains_key(&Kind::Replace) {
@@ -559,15 +562,15 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     for name in report.sometimes.difference(&report.held) {
         report.vacuous.push(format!("`sometimes {name}` never held"));
     }
-    for i in (0..properties.len()).filter(|_| report.reach.never_certain > 0) {
+    for i in (0..properties.len()).filter(|_| report.coverage.never_certain > 0) {
         if let (name, PropertyKind::Eventually { .. }) = properties.of(i) {
             report.vacuous.push(format!(
                 "`eventually {name}` was not checked in {} runs, in which some node always had speculative state: check it without speculation",
-                report.reach.never_certain
+                report.coverage.never_certain
             ));
         }
     }
-    if let Some(seed) = report.meagre {
+    if let Some(seed) = report.below_minimum {
         report.vacuous.push(format!(
             "fewer than {} faults, or fewer than {} responses, in some run (the first has seed {seed})",
             options.least_faults, options.least_answered
@@ -575,7 +578,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     }
     for check in tester.checks.iter().map(|make| make()) {
         for request in tester.protocol.requests() {
-            let asked = report.reach.requests.get(&request.tag);
+            let asked = report.coverage.requests.get(&request.tag);
             let is_checked =
                 check.requests().contains(&request.name) || check.is_about_all() && asked.is_some();
             if is_checked && asked.is_none_or(|[answered, _]| *answered == 0) {

@@ -1,7 +1,7 @@
 //! Ready-made checks for the simulator, in addition to a protocol's own properties.
 
-use super::check::{Check, RunEnd};
 use super::client::End;
+use super::oracle::{Check, RunEnd};
 use super::tester::CheckMaker;
 use anabranch_core::node::NodeIndex;
 use anabranch_core::value::Value;
@@ -80,21 +80,21 @@ impl Check for AtomicCommit {
         for (payload, (client, [committed, aborted, unknown])) in outcomes {
             let mut times = vec![0; nodes as usize];
             for (node, rows) in self.applied.get(&payload).into_iter().flatten() {
-                let seat = end.plan.layout.seat(NodeIndex(*node)).expect("it has told");
-                times.get_mut(seat.instance as usize).into_iter().for_each(|n| *n += rows.len() as u32);
+                let position = end.plan.layout.position(NodeIndex(*node)).expect("it has told");
+                times.get_mut(position.instance as usize).into_iter().for_each(|n| *n += rows.len() as u32);
             }
             let by = times.iter().filter(|n| **n > 0).count();
             if times.iter().all(|n| *n == times[0] && (committed..=committed + unknown).contains(n)) {
                 continue;
             }
-            let told = |what| {
+            let describe = |what| {
                 format!(
                     "client.{client} was told that {payload:?} is {what}, but {by} of {nodes} nodes applied it"
                 )
             };
             return Err(match (committed, aborted, unknown, times.iter().all(|n| *n <= 1)) {
-                (1, 0, 0, true) => told("committed"),
-                (0, 1, 0, _) => told("aborted"),
+                (1, 0, 0, true) => describe("committed"),
+                (0, 1, 0, _) => describe("aborted"),
                 (0, 0, 1, true) => format!(
                     "{payload:?} is applied by {by} of {nodes} nodes, although all faults had stopped"
                 ),

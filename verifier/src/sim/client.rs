@@ -1,11 +1,11 @@
 //! Simulated clients. Each uses the production [`Client`](anabranch_core::host::client::Client), and follows a script
 //! of sequential requests with think times in between.
 
+use super::event_loop::{Event, World};
 use super::host::{PACE, answer};
 use super::net::Sock;
 use super::plan::{Ask, Plan};
 use super::workload::encoded;
-use super::world::{Event, World};
 use crate::random::Rng;
 use anabranch_core::data::Bytes;
 use anabranch_core::host::client::{CallError, Client as Core, Completion, shard_session};
@@ -69,9 +69,8 @@ pub(super) struct Client {
 
 impl Client {
     pub fn new(protocol: &dyn Protocol, plan: &Plan, names: &[String], number: u32) -> Client {
-        let mut dice = Rng::part(plan.seed, 4 << 32 | u64::from(number));
-        let first =
-            plan.layout.roles.iter().map(|r| dice.below(r.instances.max(1) as usize) as u32).collect();
+        let mut rng = Rng::part(plan.seed, 4 << 32 | u64::from(number));
+        let first = plan.layout.roles.iter().map(|r| rng.below(r.instances.max(1) as usize) as u32).collect();
         let session = session(number);
         let frame_bytes = Limits::default().frame_bytes;
         let mut core =
@@ -123,15 +122,15 @@ impl World<'_> {
     /// requests of runs with synchronized clients. The RNG is seeded by `think_us`, so that the choice survives
     /// shrinking.
     fn at_a_timer(&mut self, think_us: u64) -> Option<u64> {
-        let (vary, mut dice) = (self.plan.vary, Rng::new(think_us));
-        if vary.beat_us == 0 || !dice.percent(75) {
+        let (vary, mut rng) = (self.plan.vary, Rng::new(think_us));
+        if vary.beat_us == 0 || !rng.percent(75) {
             return None;
         }
         let (gather, soon) = (vary.gather_us(), self.now_us..self.now_us + vary.wait_for_timer_us());
         let due = (0..self.nodes()).filter_map(|node| self.next_timer_us(node));
         let before = due.map(|due| due.next_multiple_of(gather) - gather + 1);
         let times: Vec<u64> = before.filter(|at| soon.contains(at)).collect();
-        (!times.is_empty()).then(|| *dice.pick(&times))
+        (!times.is_empty()).then(|| *rng.pick(&times))
     }
 
     /// Sends the next request of the client's script.
@@ -145,13 +144,13 @@ impl World<'_> {
         let args = self.filled(ask);
         let call =
             Call { client, number, tag, args: args.clone(), invoked_us: now, ended_us: now, end: End::Open };
-        self.tell_invoke(client, number, tag, &args);
+        self.trace_invoke(client, number, tag, &args);
         let route = self.shapes.route(tag, &args).map(u64::from);
         // If rules react to a client that has gone, some clients leave early: at once, or after up to a second.
-        let mut dice = Rng::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
-        let leaves = self.shapes.request(tag).gone.is_some() && dice.percent(20);
+        let mut rng = Rng::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
+        let leaves = self.shapes.request(tag).gone.is_some() && rng.percent(20);
         let patience = if leaves {
-            (1 << dice.within(4, 20)).min(plan.patience_us / 2)
+            (1 << rng.within(4, 20)).min(plan.patience_us / 2)
         } else {
             plan.patience_at(now, self.shapes.request(tag).resend)
         };
@@ -236,7 +235,7 @@ impl World<'_> {
     }
 
     /// Records the requests that a client writes to a node.
-    pub(super) fn client_said(&mut self, place: u32, node: u32, bytes: &[u8]) {
+    pub(super) fn client_sent(&mut self, place: u32, node: u32, bytes: &[u8]) {
         let client = place - self.nodes();
         each(bytes, FrameKind::Requests, |payload| {
             // Skip the lowest pending number. Each request then has a number, a tag, a length and its arguments.
@@ -253,7 +252,7 @@ impl World<'_> {
                 let call = state.calls.len() as u64;
                 let asked = state.asked.entry(state.req(node, number).session).or_default();
                 asked.resize(asked.len().max(number as usize), call);
-                self.tell_asked(client, number, tag, node);
+                self.trace_asked(client, number, tag, node);
             }
         });
     }
@@ -266,7 +265,7 @@ impl World<'_> {
             while !input.rest().is_empty() {
                 let (number, kind, _) = answer(&mut input);
                 self.outcome.messages += 1;
-                self.tell_answered(client, node, number);
+                self.trace_answered(client, node, number);
                 if kind == 2 {
                     // A node that redirects a request has not executed it.
                     self.taken[client as usize].1.retain(|taken| *taken != number);
@@ -295,7 +294,7 @@ impl World<'_> {
             _ => {}
         }
         self.fold(call.number << 20 ^ u64::from(client));
-        self.tell_return(&call);
+        self.trace_return(&call);
         self.client_thinks(client);
     }
 }

@@ -5,11 +5,11 @@
 //! counts each message's derivations, the node sends up to that number of copies, and the receiver gets them
 //! separately. Only ticks that send a message which may repeat are examined.
 
-use super::check::items;
+use super::event_loop::{Event, World};
 use super::faults::Kind;
+use super::oracle::items;
 use super::plan::Plan;
 use super::tester::Thunks;
-use super::world::{Event, World};
 use crate::compiled::RoleShapes;
 use crate::engine::{Facts, Sent};
 use crate::interp::{DerivationCounter, Interp};
@@ -43,12 +43,12 @@ pub(super) struct Copies {
     kinds: BTreeSet<RelId>,
     roles: Vec<RoleShapes>,
     /// By node. `None` for a node that sends no message which may repeat.
-    nodes: Vec<Option<Looked>>,
+    nodes: Vec<Option<NodeCounter>>,
 }
 
-struct Looked {
+struct NodeCounter {
     role: u16,
-    onlooker: DerivationCounter,
+    counter: DerivationCounter,
     before: Facts,
     incarnation: u64,
     tick: u64,
@@ -64,12 +64,12 @@ impl Copies {
         let layout = plan.layout.clone();
         let defaults: BTreeMap<_, _> =
             protocol.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
-        let nodes = (0..layout.nodes()).filter_map(|n| layout.seat(NodeIndex(n))).map(|seat| {
+        let nodes = (0..layout.nodes()).filter_map(|n| layout.position(NodeIndex(n))).map(|position| {
             let (layout, params) = (layout.clone(), plan.params.clone());
-            let setup = Setup { params, ids: Ids::Hashed, ..Setup::first(layout, seat) };
+            let setup = Setup { params, ids: Ids::Hashed, ..Setup::first(layout, position) };
             let interp = Interp::new(ir.clone(), Arc::new(Thunks(protocol)), &setup, &defaults);
-            let onlooker = DerivationCounter::new(&interp, kinds)?;
-            Some(Looked { role: seat.role, onlooker, before: Facts::new(), incarnation: 0, tick: 0 })
+            let counter = DerivationCounter::new(&interp, kinds)?;
+            Some(NodeCounter { role: position.role, counter, before: Facts::new(), incarnation: 0, tick: 0 })
         });
         let nodes = nodes.collect();
         let roles = (0..layout.roles.len() as u16).map(|role| RoleShapes::new(ir, protocol, role)).collect();
@@ -83,19 +83,25 @@ impl Copies {
 
     /// Saves the rows that counting needs, before a node runs a tick.
     pub fn before(&mut self, node: u32, incarnation: u64, compiled: &dyn Node) {
-        let Some(looked) = &mut self.nodes[node as usize] else { return };
-        looked.tick = if looked.incarnation == incarnation { looked.tick + 1 } else { 0 };
-        looked.incarnation = incarnation;
+        let Some(tracked) = &mut self.nodes[node as usize] else { return };
+        tracked.tick = if tracked.incarnation == incarnation { tracked.tick + 1 } else { 0 };
+        tracked.incarnation = incarnation;
         let rows = |rel: &RelId| {
             let rows = compiled.rows(&self.ir.relation(*rel).name).unwrap_or_default();
             (*rel, rows.into_iter().map(items).collect())
         };
-        looked.before = looked.onlooker.reads().iter().map(rows).collect();
+        tracked.before = tracked.counter.reads().iter().map(rows).collect();
     }
 
     /// Returns the tick's messages that have more derivations than copies, with their number of derivations.
-    fn ways(&mut self, node: u32, args: &TickArgs, compiled: &dyn Node, out: &Outbox) -> BTreeMap<Sent, u32> {
-        let Some(looked) = &mut self.nodes[node as usize] else { return BTreeMap::new() };
+    fn derivations(
+        &mut self,
+        node: u32,
+        args: &TickArgs,
+        compiled: &dyn Node,
+        out: &Outbox,
+    ) -> BTreeMap<Sent, u32> {
+        let Some(tracked) = &mut self.nodes[node as usize] else { return BTreeMap::new() };
         let sends = out.dirty.iter().any(|to| {
             let batch = &out.batches[to.0 as usize];
             let starts = [0].into_iter().chain(batch.ends.iter().copied()).take(batch.ends.len());
@@ -103,18 +109,18 @@ impl Copies {
             starts.map(tag).any(|tag| self.kinds.contains(&RelId(tag)))
         });
         if !sends && !compiled.deferred() {
-            looked.onlooker.rest();
+            tracked.counter.rest();
             return BTreeMap::new();
         }
-        let shapes = &self.roles[usize::from(looked.role)];
+        let shapes = &self.roles[usize::from(tracked.role)];
         let outcome = shapes.outcome(&self.ir, self.protocol, &self.layout, compiled, out);
-        let moment = (*args, looked.incarnation, looked.tick);
-        let mut ways = looked.onlooker.look(&looked.before, &outcome.facts, moment);
+        let moment = (*args, tracked.incarnation, tracked.tick);
+        let mut derivations = tracked.counter.look(&tracked.before, &outcome.facts, moment);
         if !outcome.deferred {
-            looked.onlooker.rest();
+            tracked.counter.rest();
         }
-        ways.retain(|sent, n| outcome.sent.get(sent).is_some_and(|copies| copies < n));
-        ways
+        derivations.retain(|sent, n| outcome.sent.get(sent).is_some_and(|copies| copies < n));
+        derivations
     }
 }
 
@@ -122,25 +128,25 @@ impl World<'_> {
     /// Adds duplicates to a tick's outgoing messages.
     pub(super) fn copy(&mut self, node: u32, args: &TickArgs, compiled: &dyn Node, out: &mut Outbox) {
         let Some(copies) = &mut self.copies else { return };
-        self.outcome.looked += TICK;
-        let dice = &mut self.homes[node as usize].dice;
-        let ways = copies.ways(node, args, compiled, out);
-        if ways.is_empty() {
+        self.outcome.tracked += TICK;
+        let rng = &mut self.homes[node as usize].rng;
+        let derivations = copies.derivations(node, args, compiled, out);
+        if derivations.is_empty() {
             return;
         }
         for to in &out.dirty {
             let batch = &mut out.batches[to.0 as usize];
-            let (seat, mut start) = (copies.layout.seat(*to).expect("a node"), 0);
+            let (position, mut start) = (copies.layout.position(*to).expect("a node"), 0);
             let mut sent: BTreeMap<Sent, (Range<usize>, u32)> = BTreeMap::new();
-            let facts = copies.roles[usize::from(seat.role)].messages(&batch.bytes);
+            let facts = copies.roles[usize::from(position.role)].messages(&batch.bytes);
             for ((rel, row), end) in facts.into_iter().zip(&batch.ends) {
-                let message = Sent { rel, to: seat.instance, row };
+                let message = Sent { rel, to: position.instance, row };
                 sent.entry(message).or_insert((start..*end as usize, 0)).1 += 1;
                 start = *end as usize;
             }
             for (message, (bytes, there)) in sent {
-                let most = ways.get(&message).map_or(0, |n| n.saturating_sub(there));
-                for _ in 0..dice.within(0, most as usize) {
+                let most = derivations.get(&message).map_or(0, |n| n.saturating_sub(there));
+                for _ in 0..rng.within(0, most as usize) {
                     batch.bytes.extend_from_within(bytes.clone());
                     batch.ends.push(batch.bytes.len() as u32);
                 }
@@ -157,15 +163,15 @@ impl World<'_> {
         let mut first = Vec::with_capacity(messages.len());
         for message in all {
             let home = &mut self.homes[node as usize];
-            if seen.insert(message) || home.dice.percent(20) {
+            if seen.insert(message) || home.rng.percent(20) {
                 first.extend_from_slice(message);
                 continue;
             }
             // Deliver the copy almost at once, or much later.
-            let longest = [100, 5_000, 100_000, 1_000_000][home.dice.below(4)];
-            let (at, life) = (self.now_us + home.dice.word() % longest, home.lives);
+            let longest = [100, 5_000, 100_000, 1_000_000][home.rng.below(4)];
+            let (at, crash_count) = (self.now_us + home.rng.word() % longest, home.crash_count);
             self.outcome.faults.count(Kind::Repeat);
-            self.schedule(at, Event::Late { node, life, from, bytes: message.to_vec() });
+            self.schedule(at, Event::Late { node, crash_count, from, bytes: message.to_vec() });
         }
         Cow::Owned(first)
     }

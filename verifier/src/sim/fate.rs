@@ -1,7 +1,7 @@
 //! Nodes that share fate: faults during their restart barrier, and checks that they behave as one node.
 
+use super::event_loop::World;
 use super::faults::{Fault, FaultKind, Faults, Kind, Point};
-use super::world::World;
 use crate::random::Rng;
 use anabranch_core::node::{Layout, NodeIndex, Protocol, fate_groups};
 
@@ -72,7 +72,7 @@ impl World<'_> {
     /// A node that waits at its restart barrier.
     pub(super) fn waiting_node(&self) -> Option<u32> {
         let waits =
-            |node: &u32| self.homes[*node as usize].life.as_ref().is_some_and(|host| host.is_waiting());
+            |node: &u32| self.homes[*node as usize].running.as_ref().is_some_and(|host| host.is_waiting());
         self.fates.iter().flatten().map(|node| node.0).find(waits)
     }
 

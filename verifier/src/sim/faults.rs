@@ -163,9 +163,9 @@ impl Faults {
     pub(super) fn holds(&self) -> Option<f64> {
         self.rates.get(&Kind::Hold).copied()
     }
-    /// The profile for adding faults to a run that already has `drawn`: no further disk loss if the run has one.
-    pub(super) fn beside(&self, drawn: &[Fault]) -> Faults {
-        let is_lost = drawn.iter().any(|fault| fault.kind() == Kind::Replace);
+    /// The profile for adding faults to a run that already has `generated`: no further disk loss if the run has one.
+    pub(super) fn beside(&self, generated: &[Fault]) -> Faults {
+        let is_lost = generated.iter().any(|fault| fault.kind() == Kind::Replace);
         if is_lost { self.clone().with(Kind::Replace, 0.0) } else { self.clone() }
     }
     /// Only the faults of a healthy network and host, which delay but lose nothing.
@@ -509,19 +509,19 @@ impl Fault {
 
 impl Faults {
     /// Generates a run's faults, sorted by time. Holds depend on the protocol, and are generated separately.
-    pub fn generate(&self, dice: &mut Rng, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
+    pub fn generate(&self, rng: &mut Rng, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (&kind, &rate) in &self.rates {
             let mut count = rate.floor() as usize;
-            count += usize::from((dice.below(1000) as f64) < rate.fract() * 1000.0);
+            count += usize::from((rng.below(1000) as f64) < rate.fract() * 1000.0);
             // Vary the count between runs, from none to twice the average.
-            let count = if count > 0 && dice.percent(70) { dice.within(0, 2 * count) } else { count };
+            let count = if count > 0 && rng.percent(70) { rng.within(0, 2 * count) } else { count };
             // Most protocols survive a second disk loss only after repairing the first, and the time of that is
             // unknown.
             let count = if kind == Kind::Replace && rate <= 1.0 { count.min(1) } else { count };
             for _ in 0..count {
-                let at_us = dice.word() % span.us.max(1);
-                if let Some(what) = draw(kind, dice, nodes, clients, span.us - at_us, span) {
+                let at_us = rng.word() % span.us.max(1);
+                if let Some(what) = generate(kind, rng, nodes, clients, span.us - at_us, span) {
                     faults.push(Fault { at_us, what });
                 }
             }
@@ -531,43 +531,50 @@ impl Faults {
     }
 }
 
-fn draw(kind: Kind, dice: &mut Rng, nodes: u32, clients: u32, left_us: u64, span: Span) -> Option<FaultKind> {
+fn generate(
+    kind: Kind,
+    rng: &mut Rng,
+    nodes: u32,
+    clients: u32,
+    left_us: u64,
+    span: Span,
+) -> Option<FaultKind> {
     let all = (nodes + clients) as usize;
-    let node = dice.below(nodes as usize) as u32;
+    let node = rng.below(nodes as usize) as u32;
     // A mix of short and long durations, which mostly end within the run's span.
     let mut lasting = |shortest: u64, thousandths: u64| {
         let longest = span.longest_us / 1000 * thousandths;
-        if span.slow && dice.percent(60) {
-            return longest / 4 + dice.word() % longest.max(1);
+        if span.slow && rng.percent(60) {
+            return longest / 4 + rng.word() % longest.max(1);
         }
-        let scale = [1, 4, 16, 64][dice.below(4)];
+        let scale = [1, 4, 16, 64][rng.below(4)];
         let most = (longest * scale / 64).max(shortest + 1).min(left_us.max(shortest + 1).max(2000));
-        shortest + dice.word() % (most - shortest).max(1)
+        shortest + rng.word() % (most - shortest).max(1)
     };
     Some(match kind {
         Kind::Crash | Kind::Power => {
             let down_us = lasting(500, 530);
             let points =
                 [Point::Now, Point::Unwritten, Point::Sent, Point::Flushing, Point::Flushed, Point::Released];
-            FaultKind::Crash { node, point: *dice.pick(&points), power: kind == Kind::Power, down_us }
+            FaultKind::Crash { node, point: *rng.pick(&points), power: kind == Kind::Power, down_us }
         }
         Kind::Partition | Kind::Oneway => {
             let for_us = lasting(1000, 470);
-            let mut side: Vec<bool> = (0..all).map(|_| dice.percent(50)).collect();
+            let mut side: Vec<bool> = (0..all).map(|_| rng.percent(50)).collect();
             side[node as usize] = true;
             if nodes > 1 {
-                side[((node + 1 + dice.below(nodes as usize - 1) as u32) % nodes) as usize] = false;
+                side[((node + 1 + rng.below(nodes as usize - 1) as u32) % nodes) as usize] = false;
             }
             let part = |of: bool| (0..all as u32).filter(|&n| side[n as usize] == of).collect::<Vec<u32>>();
             let (from, to) = (part(true), part(false));
             if to.is_empty() {
                 return None;
             }
-            FaultKind::Partition { from, to, both: kind == Kind::Partition, broken: dice.percent(50), for_us }
+            FaultKind::Partition { from, to, both: kind == Kind::Partition, broken: rng.percent(50), for_us }
         }
         Kind::Break | Kind::Delay => {
             let (by_us, for_us) = (lasting(1000, 270), lasting(5000, 330));
-            let mut other = dice.below(all) as u32;
+            let mut other = rng.below(all) as u32;
             if other == node {
                 other = (node + 1) % all as u32;
             }
@@ -576,7 +583,7 @@ fn draw(kind: Kind, dice: &mut Rng, nodes: u32, clients: u32, left_us: u64, span
             }
             match kind {
                 Kind::Break => FaultKind::Break { a: node, b: other },
-                _ if dice.percent(50) => FaultKind::Delay { from: node, to: other, by_us, for_us },
+                _ if rng.percent(50) => FaultKind::Delay { from: node, to: other, by_us, for_us },
                 _ => FaultKind::Delay { from: other, to: node, by_us, for_us },
             }
         }
@@ -589,12 +596,10 @@ fn draw(kind: Kind, dice: &mut Rng, nodes: u32, clients: u32, left_us: u64, span
             FaultKind::Reorder {
                 node,
                 by_us,
-                for_us: if dice.percent(50) { brief } else { brief.max(left_us) },
+                for_us: if rng.percent(50) { brief } else { brief.max(left_us) },
             }
         }
-        Kind::Skew => {
-            FaultKind::Skew { node, by_ms: dice.word() % 20_000, rate: dice.below(401) as i32 - 200 }
-        }
+        Kind::Skew => FaultKind::Skew { node, by_ms: rng.word() % 20_000, rate: rng.below(401) as i32 - 200 },
         Kind::Disk => FaultKind::Disk { node, by_us: lasting(1000, 100), for_us: lasting(5000, 270) },
         Kind::Replace => FaultKind::Replace { node, down_us: lasting(500, 530) },
         Kind::Hold | Kind::Repeat | Kind::Call => return None,

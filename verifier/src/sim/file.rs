@@ -28,7 +28,8 @@ pub struct Counterexample {
     /// The property that fails.
     pub property: String,
     /// A description of the violation.
-    pub says: String,
+    #[serde(rename = "says")]
+    pub description: String,
     /// By role: instances and partitions.
     pub layout: BTreeMap<String, [u32; 2]>,
     /// Parameters that differ from their defaults.
@@ -145,7 +146,7 @@ impl Counterexample {
             protocol: protocol.name().to_string(),
             fingerprint: format!("{:016x}", protocol.fingerprint()),
             property: violation.property.clone(),
-            says: violation.text.clone(),
+            description: violation.text.clone(),
             layout: sizes.map(|(name, r)| (name.to_string(), [r.instances, r.partitions])).collect(),
             params: plan.params.iter().filter_map(param).collect(),
             seed: plan.seed,
@@ -292,7 +293,7 @@ impl Counterexample {
             false => Err(FileError(format!(
                 "this run violated `{}`, which is not checked here: {}\n  help: for a check written in Rust, pass it to `stays_fixed_with` in a test; for a renamed property, update its name in the file",
                 self.property,
-                self.says.lines().next().unwrap_or_default()
+                self.description.lines().next().unwrap_or_default()
             ))),
         }
     }
@@ -308,7 +309,7 @@ impl Counterexample {
             self.property.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
         format!(
             "/// {}\n#[test]\nfn {}_{name}_stays_fixed() {{\n    anabranch_verifier::sim::file::{call}, {path:?});\n}}\n",
-            self.says.lines().next().unwrap_or_default(),
+            self.description.lines().next().unwrap_or_default(),
             self.protocol,
         )
     }

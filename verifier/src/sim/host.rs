@@ -1,9 +1,9 @@
 //! Simulated nodes: the production [host](anabranch_core::host) with a simulated disk and application, and its crashes.
 
+use super::event_loop::{Event, World};
 use super::faults::{Kind, Point};
 use super::net::{Sock, Written};
 use super::shadow::INTERPRETER;
-use super::world::{Event, World};
 use crate::random::Rng;
 use crate::workload::{BEGIN_MS, Pool};
 use anabranch_core::disk::{Crash, SimDisk};
@@ -56,7 +56,7 @@ pub(super) struct Shell {
     pub dialled: Vec<(u32, usize)>,
     /// Connections that the host has closed.
     pub closed: Vec<Sock>,
-    told: Vec<Batch>,
+    durable_events: Vec<Batch>,
     called: Vec<Batch>,
 }
 
@@ -101,7 +101,7 @@ impl Environment for Shell {
         true
     }
     fn tell(&mut self, events: &Batch) -> Result<(), LogError> {
-        self.told.push(events.clone());
+        self.durable_events.push(events.clone());
         Ok(())
     }
     fn call(&mut self, calls: &Batch) {
@@ -112,11 +112,11 @@ impl Environment for Shell {
 /// The simulator's state for one node, which outlives the node's incarnations.
 pub(super) struct Home {
     /// The running incarnation. `None` while the node is down, and taken out temporarily during its rounds.
-    pub life: Option<Box<Host<Shell>>>,
+    pub running: Option<Box<Host<Shell>>>,
     pub boot: u64,
     pub incarnation: u64,
     /// Counts crashes, so that events for an earlier incarnation can be recognized.
-    pub lives: u32,
+    pub crash_count: u32,
     /// Once this incarnation has ticked: the members of its group that have ticked while it ran.
     pub ticked_beside: Option<Vec<u32>>,
     pub disk: SimDisk,
@@ -131,14 +131,14 @@ pub(super) struct Home {
     /// External calls started in this incarnation.
     calls: u64,
     /// A pending crash: its crash point, whether it is a power loss, and the downtime.
-    pub doomed: Option<(Point, bool, u64)>,
+    pub pending_crash: Option<(Point, bool, u64)>,
     /// Active faults, each as (end time, extra delay).
     pub slow: Option<(u64, u64)>,
     pub disk_slow: Option<(u64, u64)>,
     pub reorder: Option<(u64, u64)>,
     /// The node's clock: a virtual time, the clock's reading at that time, and its drift in parts per thousand.
     pub clock: (u64, u64, i64),
-    pub dice: Rng,
+    pub rng: Rng,
     /// The RNG of this incarnation.
     seeds: Rng,
     snapshot_bytes: u64,
@@ -146,13 +146,13 @@ pub(super) struct Home {
 
 impl Home {
     pub fn new(seed: u64, number: u32) -> Home {
-        let mut dice = Rng::part(seed, 2 << 32 | u64::from(number));
-        let snapshot_bytes = [300, 2000, 10_000, u64::MAX][dice.below(4)];
+        let mut rng = Rng::part(seed, 2 << 32 | u64::from(number));
+        let snapshot_bytes = [300, 2000, 10_000, u64::MAX][rng.below(4)];
         Home {
-            life: None,
+            running: None,
             boot: 0,
             incarnation: 0,
-            lives: 0,
+            crash_count: 0,
             ticked_beside: None,
             disk: SimDisk::new(),
             ready: Vec::new(),
@@ -161,27 +161,27 @@ impl Home {
             deferred: false,
             left_over: false,
             calls: 0,
-            doomed: None,
+            pending_crash: None,
             slow: None,
             disk_slow: None,
             reorder: None,
             clock: TRUE_CLOCK,
-            seeds: dice.clone(),
-            dice,
+            seeds: rng.clone(),
+            rng,
             snapshot_bytes,
         }
     }
 
     pub fn clock_us(&self, now_us: u64) -> u64 {
-        let (since, said, rate) = self.clock;
+        let (since, reading_us, rate) = self.clock;
         let passed = now_us - since;
-        said + passed.saturating_add_signed(passed as i64 * rate / 1000)
+        reading_us + passed.saturating_add_signed(passed as i64 * rate / 1000)
     }
 
     /// The virtual time at which the node's clock reads `clock_us`.
     fn when(&self, clock_us: u64) -> u64 {
-        let (since, said, rate) = self.clock;
-        since + (clock_us.saturating_sub(said) as u128 * 1000 / (1000 + rate) as u128) as u64 + 1
+        let (since, reading_us, rate) = self.clock;
+        since + (clock_us.saturating_sub(reading_us) as u128 * 1000 / (1000 + rate) as u128) as u64 + 1
     }
 }
 
@@ -202,17 +202,17 @@ impl HostObserver for Observer<'_, '_> {
         self.world.passed(self.node, from, messages);
     }
     fn request(&mut self, tag: u16, req: Req, args: &[u8]) {
-        let Home { lives, seeds, .. } = &mut self.world.homes[self.node as usize];
-        let (node, life) = (self.node, *lives);
+        let Home { crash_count, seeds, .. } = &mut self.world.homes[self.node as usize];
+        let (node, crash_count) = (self.node, *crash_count);
         if self.world.plan.runtime.asks_twice && seeds.percent(10) {
-            let again = Event::Again { node, life, tag, req, args: args.to_vec() };
+            let again = Event::Again { node, crash_count, tag, req, args: args.to_vec() };
             self.world.schedule(self.world.now_us + 1000, again);
         }
         self.world.requested(node, tag, req, args);
     }
     fn gone(&mut self, message: &[u8]) {
-        self.world.tell_answer(self.node, message);
-        self.world.heard(self.node, self.node, message);
+        self.world.trace_answer(self.node, message);
+        self.world.received(self.node, self.node, message);
     }
     fn fire(&mut self, node: &mut dyn Node, now_ms: u64, noted: &mut Vec<TimerRow>) -> usize {
         if node.next_due_ms().is_none_or(|due| due > now_ms) {
@@ -227,7 +227,7 @@ impl HostObserver for Observer<'_, '_> {
                 home.left_over = true;
             } else if node.fire(row.timer, &row.row) {
                 fired += 1;
-                self.world.tell_fired(self.node, row.timer, &row.row);
+                self.world.trace_fired(self.node, row.timer, &row.row);
                 if let Some(shadow) = &mut self.world.shadow {
                     shadow.fired(self.node, row.timer, &row.row);
                 }
@@ -259,15 +259,15 @@ impl HostObserver for Observer<'_, '_> {
             return world.violation(INTERPRETER, format!("{}: {difference}\n{help}", world.place(number)));
         }
         if result.is_err() {
-            return world.tell_broken(number);
+            return world.trace_broken(number);
         }
         world.copy(number, args, node, out);
         world.fold(world.now_us ^ u64::from(number) << 48);
         let deferred = std::mem::replace(&mut world.homes[number as usize].deferred, node.deferred());
-        world.tell_tick(number, node, out, deferred);
+        world.trace_tick(number, node, out, deferred);
     }
     fn undone(&mut self, record: u64) {
-        self.world.tell_undone(self.node, record);
+        self.world.trace_undone(self.node, record);
     }
     fn stepped(&mut self, node: &dyn Node) {
         self.world.sample(self.node, Some(node), false);
@@ -279,11 +279,11 @@ impl World<'_> {
     pub(super) fn wake(&mut self, node: u32) {
         let (now, vary) = (self.now_us, self.plan.vary.delays);
         let home = &mut self.homes[node as usize];
-        let mut wait = if vary { 5 + home.dice.word() % 60 } else { 20 };
+        let mut wait = if vary { 5 + home.rng.word() % 60 } else { 20 };
         if let Some((until, by)) = home.slow
             && now < until
         {
-            wait += if vary { by / 2 + home.dice.word() % by.max(1) } else { by };
+            wait += if vary { by / 2 + home.rng.word() % by.max(1) } else { by };
         }
         self.round_by(node, (now + wait).next_multiple_of(self.plan.vary.gather_us()));
     }
@@ -291,16 +291,16 @@ impl World<'_> {
     /// When a node's next timer is due.
     pub(super) fn next_timer_us(&mut self, node: u32) -> Option<u64> {
         let home = &mut self.homes[node as usize];
-        let due_us = home.life.as_mut()?.next_due_ms()?.checked_mul(1000)?;
+        let due_us = home.running.as_mut()?.next_due_ms()?.checked_mul(1000)?;
         (due_us > home.clock_us(self.now_us)).then(|| home.when(due_us))
     }
 
     fn round_by(&mut self, node: u32, at: u64) {
         let home = &mut self.homes[node as usize];
-        if home.life.is_some() && home.round_at.is_none_or(|earlier| at < earlier) {
+        if home.running.is_some() && home.round_at.is_none_or(|earlier| at < earlier) {
             home.round_at = Some(at);
-            let life = home.lives;
-            self.schedule(at, Event::Round { node, life });
+            let crash_count = home.crash_count;
+            self.schedule(at, Event::Round { node, crash_count });
         }
     }
 
@@ -313,7 +313,7 @@ impl World<'_> {
             && Rng::part(self.plan.seed, 7 << 32 | u64::from(node) << 16 | incarnation).percent(50)
         {
             home.clock = TRUE_CLOCK;
-            self.tell_note(format!(
+            self.trace_note(format!(
                 "the clock of {} was corrected: it goes back by {ahead_ms} ms",
                 self.place(node)
             ));
@@ -378,16 +378,16 @@ impl World<'_> {
             early: self.plan.runtime.releases_early,
             dialled: Vec::new(),
             closed: Vec::new(),
-            told: Vec::new(),
+            durable_events: Vec::new(),
             called: Vec::new(),
         };
-        let seat = self.plan.layout.seat(NodeIndex(node)).expect("a node of the layout");
+        let position = self.plan.layout.position(NodeIndex(node)).expect("a node of the layout");
         let (layout, names) = (&self.plan.layout, self.names.clone());
-        let mut config = Config::new(self.protocol, layout, seat, names, incarnation, home.boot);
+        let mut config = Config::new(self.protocol, layout, position, names, incarnation, home.boot);
         config.endless = ENDLESS;
         config.requests_per_round =
             Some(self.plan.vary.requests_per_tick).filter(|&n| n > 0 && self.plan.vary.batches);
-        config.stateless = Catalog::of(self.protocol, seat.role).is_empty();
+        config.stateless = Catalog::of(self.protocol, position.role).is_empty();
         let is_arbiter = self.plan.vary.cuts_off
             && (0..self.nodes()).find(|&n| self.plan.vary.role_speculates(self.role(n))) == Some(node);
         // Leave the extent unset if a bug is injected into the runtime, so that the bug becomes visible to clients.
@@ -420,11 +420,11 @@ impl World<'_> {
                 if self.skips_barrier {
                     host.skip_barrier();
                 }
-                home.life = Some(Box::new(host));
+                home.running = Some(Box::new(host));
             }
             Err(error) => return self.violation("log", format!("{}: {error}", self.place(node))),
         }
-        self.tell_start(node, incarnation);
+        self.trace_start(node, incarnation);
         self.wake(node);
     }
 
@@ -432,25 +432,25 @@ impl World<'_> {
     pub(super) fn crash(&mut self, node: u32, power: bool, down_us: u64) {
         self.sample(node, None, true);
         let home = &mut self.homes[node as usize];
-        let Some(mut life) = home.life.take() else { return };
-        home.lives += 1;
+        let Some(mut running) = home.running.take() else { return };
+        home.crash_count += 1;
         home.ticked_beside = None;
         home.round_at = None;
-        home.doomed = None;
+        home.pending_crash = None;
         home.ready.clear();
-        let seed = home.dice.word();
-        if let Some(group) = life.outside.flushing.take() {
+        let seed = home.rng.word();
+        if let Some(group) = running.outside.flushing.take() {
             // The write was in flight, so any part of it may have reached the disk.
-            home.disk.crash_after(home.dice.below(4) as u64);
-            let _ = life.outside.log.commit(&group.records);
+            home.disk.crash_after(home.rng.below(4) as u64);
+            let _ = running.outside.log.commit(&group.records);
         }
-        let held = life.held();
-        self.outcome.undone += life.counted().undone;
-        drop(life);
+        let held = running.held();
+        self.outcome.undone += running.counted().undone;
+        drop(running);
         home.disk.restart(if power { Crash::Power(seed) } else { Crash::Process });
         self.outcome.faults.count(if power { Kind::Power } else { Kind::Crash });
         let incarnation = self.homes[node as usize].incarnation;
-        self.tell_crash(node, incarnation, held);
+        self.trace_crash(node, incarnation, held);
         if let Some(shadow) = &mut self.shadow {
             shadow.crash(node);
         }
@@ -469,16 +469,16 @@ impl World<'_> {
         let fellows = fate_of(&self.protocol.role_infos(), &self.plan.layout, NodeIndex(node));
         for NodeIndex(member) in fellows {
             self.crash(member, false, down_us);
-            let (identity, told) = (self.identity(member), !self.plan.runtime.hides_losses);
+            let (identity, is_reported) = (self.identity(member), !self.plan.runtime.hides_losses);
             let home = &mut self.homes[member as usize];
             home.disk = SimDisk::new();
             // The real command skips many incarnation numbers. Skip one here, since fencing refers to the next
             // incarnation.
             let last = home.incarnation + u64::from(self.plan.vary.cuts_off);
-            claim(&mut home.disk, &identity, last, told).expect("an empty disk takes a file");
+            claim(&mut home.disk, &identity, last, is_reported).expect("an empty disk takes a file");
         }
         self.outcome.faults.count(Kind::Replace);
-        self.tell_note(format!(
+        self.trace_note(format!(
             "the disk of {} is lost: the node restarts with empty state",
             self.place(node)
         ));
@@ -486,7 +486,7 @@ impl World<'_> {
 
     /// Crashes the node if a pending crash waits for `point`. Returns whether it did.
     fn strikes(&mut self, node: u32, point: Point) -> bool {
-        match self.homes[node as usize].doomed {
+        match self.homes[node as usize].pending_crash {
             Some((doom, power, down_us)) if doom == point => {
                 self.crash(node, power, down_us);
                 true
@@ -504,17 +504,17 @@ impl World<'_> {
         if home.slow.is_some_and(|(until, _)| now < until) {
             self.outcome.faults.count(Kind::Slow);
         }
-        let Some(mut life) = home.life.take() else { return };
-        self.may_read(node, &mut life);
+        let Some(mut running) = home.running.take() else { return };
+        self.may_read(node, &mut running);
         let clock_ms = self.homes[node as usize].clock_us(now) / 1000;
-        let before = life.outside.rounds;
-        let result = life.round(Duration::from_micros(now), clock_ms, &mut Observer { world: self, node });
-        let (rounds, record) = (life.outside.rounds, life.outside.records.next() - 1);
-        let told = std::mem::take(&mut life.outside.told);
-        let called = std::mem::take(&mut life.outside.called);
-        let lost = life.lost_rule().map(str::to_owned);
-        self.homes[node as usize].life = Some(life);
-        told.iter().for_each(|events| self.told(node, events));
+        let before = running.outside.rounds;
+        let result = running.round(Duration::from_micros(now), clock_ms, &mut Observer { world: self, node });
+        let (rounds, record) = (running.outside.rounds, running.outside.records.next() - 1);
+        let durable_events = std::mem::take(&mut running.outside.durable_events);
+        let called = std::mem::take(&mut running.outside.called);
+        let lost = running.lost_rule().map(str::to_owned);
+        self.homes[node as usize].running = Some(running);
+        durable_events.iter().for_each(|events| self.deliver_events(node, events));
         called.iter().for_each(|calls| self.called(node, calls));
         if let Some(rule) = lost {
             let place = self.place(node);
@@ -537,10 +537,10 @@ impl World<'_> {
                     .violation("repeated", format!("{}: {}", self.place(node), Exit::<LogError>::Differs));
             }
             Err(exit @ Exit::CutOff { record }) => {
-                self.tell_note(format!("{} exits: {exit}", self.place(node)));
+                self.trace_note(format!("{} exits: {exit}", self.place(node)));
                 self.outcome.cut_off += 1;
                 self.checks.cut_off_us.push(self.now_us);
-                let shell = self.homes[node as usize].life.as_mut().map(|life| &mut life.outside);
+                let shell = self.homes[node as usize].running.as_mut().map(|running| &mut running.outside);
                 let ended = shell.map_or(Ok(()), |shell| {
                     shell.flushing = None;
                     shell.log.end_at(record)
@@ -557,7 +557,7 @@ impl World<'_> {
                 );
             }
             Err(exit @ Exit::Outlived { .. }) => {
-                self.tell_note(format!("{} resets: {exit}", self.place(node)));
+                self.trace_note(format!("{} resets: {exit}", self.place(node)));
                 // A reset that fencing may have caused is also an unplanned crash.
                 if !self.checks.cut_off_us.is_empty() {
                     self.checks.cut_off_us.push(self.now_us);
@@ -565,7 +565,7 @@ impl World<'_> {
                 return self.crash(node, false, 0);
             }
             Err(exit @ Exit::GivenUp { .. }) => {
-                self.tell_note(format!("{} exits: {exit}", self.place(node)));
+                self.trace_note(format!("{} exits: {exit}", self.place(node)));
                 return self.crash(node, false, 1000);
             }
         }
@@ -573,7 +573,7 @@ impl World<'_> {
             if let Some(shadow) = &mut self.shadow {
                 shadow.logged(node, rounds);
             }
-            self.tell_appended(node, record);
+            self.trace_appended(node, record);
         }
         if self.plan.vary.speculates {
             self.sample(node, None, true);
@@ -589,27 +589,27 @@ impl World<'_> {
     }
 
     /// Decides how much of its pending input a node may read in this round.
-    fn may_read(&mut self, node: u32, life: &mut Host<Shell>) {
+    fn may_read(&mut self, node: u32, running: &mut Host<Shell>) {
         let home = &mut self.homes[node as usize];
         let mut ready = std::mem::take(&mut home.ready);
         let vary = self.plan.vary.batches;
-        let all = !vary || home.dice.percent(60);
+        let all = !vary || home.rng.percent(60);
         if vary && ready.len() > 1 {
-            let by = home.dice.below(ready.len());
+            let by = home.rng.below(ready.len());
             ready.rotate_left(by);
         }
         for (i, &connection) in ready.iter().enumerate() {
             let Some(number) = self.end(connection, node) else { continue };
-            let Some(sock) = life.socket(number) else { continue };
+            let Some(sock) = running.socket(number) else { continue };
             let waiting = sock.waiting();
             let home = &mut self.homes[node as usize];
-            let some = if all { waiting } else { home.dice.below(waiting + 1).max(usize::from(i == 0)) };
+            let some = if all { waiting } else { home.rng.below(waiting + 1).max(usize::from(i == 0)) };
             sock.may_read = some;
             // A node sees the end of a connection only after all data on it.
             if some < waiting || sock.ends() && waiting > 0 {
                 home.ready.push(connection);
             }
-            life.ready(number, false, Duration::from_micros(self.now_us));
+            running.ready(number, false, Duration::from_micros(self.now_us));
         }
     }
 
@@ -617,13 +617,13 @@ impl World<'_> {
         let now = self.now_us;
         let home = &mut self.homes[node as usize];
         let clock_us = home.clock_us(now);
-        let Some(life) = &mut home.life else { return };
-        let idle = life.idle(Duration::from_micros(now), clock_us / 1000).as_micros() as u64;
+        let Some(running) = &mut home.running else { return };
+        let idle = running.idle(Duration::from_micros(now), clock_us / 1000).as_micros() as u64;
         if !home.ready.is_empty() || idle == 0 && !home.left_over {
             return self.wake(node);
         }
         let at = match idle {
-            0 => now + 500 + home.dice.word() % 20_000, // a due timer was skipped, and fires later
+            0 => now + 500 + home.rng.word() % 20_000, // a due timer was skipped, and fires later
             _ => home.when(clock_us + idle).max(now + 1).next_multiple_of(self.plan.vary.gather_us()),
         };
         self.round_by(node, at);
@@ -632,7 +632,7 @@ impl World<'_> {
     /// Returns the incoming messages that a node receives now. The others are held or delayed.
     fn taken_now<'b>(&mut self, node: u32, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
         if self.plan.vary.speculates {
-            self.heard(node, from, messages);
+            self.received(node, from, messages);
             return Cow::Borrowed(messages);
         }
         match self.hold(node, from, messages) {
@@ -644,18 +644,19 @@ impl World<'_> {
     fn in_any_order<'b>(&mut self, node: u32, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
         let (now, vary) = (self.now_us, self.plan.vary.batches);
         let home = &mut self.homes[node as usize];
-        let life = home.lives;
-        let later =
-            |by: u64, bytes: &[u8]| (now + by, Event::Late { node, life, from, bytes: bytes.to_vec() });
+        let crash_count = home.crash_count;
+        let later = |by: u64, bytes: &[u8]| {
+            (now + by, Event::Late { node, crash_count, from, bytes: bytes.to_vec() })
+        };
         if from == node {
             // A node's messages to itself arrive at once, or sometimes after other events.
             if vary && home.seeds.percent(20) {
-                let (at, event) = later(1 + home.dice.word() % 200, messages);
+                let (at, event) = later(1 + home.rng.word() % 200, messages);
                 self.schedule(at, event);
                 return Cow::Borrowed(&[]);
             }
-        } else if self.plan.runtime.takes_twice && home.dice.percent(10) {
-            let (at, event) = later(1 + home.dice.word() % 3000, messages);
+        } else if self.plan.runtime.takes_twice && home.rng.percent(10) {
+            let (at, event) = later(1 + home.rng.word() % 3000, messages);
             self.schedule(at, event);
         }
         let home = &mut self.homes[node as usize];
@@ -664,8 +665,8 @@ impl World<'_> {
                 let mut taken = Vec::new();
                 for message in self.shapes.split(messages).unwrap_or_default() {
                     let home = &mut self.homes[node as usize];
-                    if home.dice.percent(70) {
-                        let (at, event) = later(home.dice.word() % by.max(1), message);
+                    if home.rng.percent(70) {
+                        let (at, event) = later(home.rng.word() % by.max(1), message);
                         self.outcome.faults.count(Kind::Reorder);
                         self.schedule(at, event);
                     } else {
@@ -676,13 +677,13 @@ impl World<'_> {
             }
             _ => self.apart(node, from, messages),
         };
-        self.heard(node, from, &taken);
+        self.received(node, from, &taken);
         taken
     }
 
     /// Reports received messages to the trace and the interpreter, and checks their keys.
-    fn heard(&mut self, node: u32, from: u32, messages: &[u8]) {
-        self.tell_taken(node, from, messages);
+    fn received(&mut self, node: u32, from: u32, messages: &[u8]) {
+        self.trace_taken(node, from, messages);
         if let Some(shadow) = &mut self.shadow {
             shadow.messages(node, messages);
         }
@@ -703,15 +704,15 @@ impl World<'_> {
 
     fn passed(&mut self, node: u32, from: u32, messages: u32) {
         let nodes = self.nodes();
-        self.outcome.reach.passed(nodes, from, node);
+        self.outcome.coverage.passed(nodes, from, node);
         self.outcome.messages += u64::from(messages);
     }
 
     /// Delivers messages that were delayed outside their connection.
     pub(super) fn late(&mut self, node: u32, from: u32, messages: &[u8]) {
-        self.heard(node, from, messages);
-        let Some(life) = &mut self.homes[node as usize].life else { return };
-        match life.hand(messages) {
+        self.received(node, from, messages);
+        let Some(running) = &mut self.homes[node as usize].running else { return };
+        match running.hand(messages) {
             Ok(count) => self.passed(node, from, count),
             Err(error) => {
                 let text = format!("{} cannot read a message: {error}", self.place(node));
@@ -723,12 +724,12 @@ impl World<'_> {
 
     /// Delivers the result of an external call.
     pub(super) fn answer(&mut self, node: u32, call: u64, bytes: &[u8]) {
-        let Some(mut life) = self.homes[node as usize].life.take() else { return };
-        let taken = life.answered(call, bytes);
-        self.homes[node as usize].life = Some(life);
+        let Some(mut running) = self.homes[node as usize].running.take() else { return };
+        let taken = running.answered(call, bytes);
+        self.homes[node as usize].running = Some(running);
         match taken {
             Ok(true) => {
-                self.heard(node, node, bytes);
+                self.received(node, node, bytes);
                 self.passed(node, node, 1);
             }
             Ok(false) => {}
@@ -752,10 +753,10 @@ impl World<'_> {
             let read = CallInfo::of(&shapes.calls, row);
             let (call, key, args) = read.expect("a node makes the calls that it declares");
             let home = &mut self.homes[node as usize];
-            let (life, dice) = (home.lives, &mut home.dice);
-            let mut takes_us = 50 + dice.word() % 5000;
+            let (crash_count, rng) = (home.crash_count, &mut home.rng);
+            let mut takes_us = 50 + rng.word() % 5000;
             let modelled = functions.and_then(|functions| functions.model(call.name, args));
-            let luck = dice.below(20);
+            let luck = rng.below(20);
             if luck < 3 && now < calm {
                 self.outcome.faults.count(Kind::Call);
             }
@@ -774,8 +775,8 @@ impl World<'_> {
                         self.results.get_or_insert_with(|| Pool::new(&shapes.constants, layout.clone()));
                     let mut bytes = Vec::new();
                     for (_, schema) in &call.reply {
-                        let number = dice.below(1000) as u32;
-                        let value = pool.generate(schema, dice, number);
+                        let number = rng.below(1000) as u32;
+                        let value = pool.generate(schema, rng, number);
                         schema.encode(&value, &mut bytes).expect("a value of its shape");
                     }
                     Ok(bytes)
@@ -783,19 +784,19 @@ impl World<'_> {
             };
             let bytes = call.answer(key, result.as_deref().map_err(String::as_str));
             self.fold(now ^ takes_us << 20);
-            self.tell_answer(node, &bytes);
+            self.trace_answer(node, &bytes);
             let home = &mut self.homes[node as usize];
             let call = home.calls;
             home.calls += 1;
-            self.schedule(now + takes_us, Event::Answer { node, life, call, bytes });
+            self.schedule(now + takes_us, Event::Answer { node, crash_count, call, bytes });
         }
     }
 
     /// Delivers a request a second time, as an injected bug.
     pub(super) fn again(&mut self, node: u32, tag: u16, req: Req, args: &[u8]) {
         self.requested(node, tag, req, args);
-        if let Some(life) = &mut self.homes[node as usize].life {
-            life.ask(tag, req, args).expect("it was read once");
+        if let Some(running) = &mut self.homes[node as usize].running {
+            running.ask(tag, req, args).expect("it was read once");
             self.wake(node);
         }
     }
@@ -819,7 +820,7 @@ impl World<'_> {
         }
         let nodes = self.nodes();
         self.passed(node, nodes + client as u32, 1);
-        self.tell_requested(node, client, req);
+        self.trace_requested(node, client, req);
         if let Some(shadow) = &mut self.shadow {
             shadow.request(node, tag, req, args);
         }
@@ -828,8 +829,8 @@ impl World<'_> {
     fn begin_flush(&mut self, node: u32) {
         let (now, vary) = (self.now_us, self.plan.vary.delays);
         let home = &mut self.homes[node as usize];
-        let Some(life) = &mut home.life else { return };
-        let shell = &mut life.outside;
+        let Some(running) = &mut home.running else { return };
+        let shell = &mut running.outside;
         if shell.flushing.is_some() || shell.waiting.is_empty() && shell.records.is_empty() {
             return;
         }
@@ -847,28 +848,28 @@ impl World<'_> {
             self.outcome.faults.count(Kind::Disk);
         }
         let home = &mut self.homes[node as usize];
-        if let Some((Point::Flushing, power, down_us)) = home.doomed {
-            home.doomed = None;
-            let life = home.lives;
-            self.schedule(now + took / 2, Event::Doom { node, life, power, down_us });
+        if let Some((Point::Flushing, power, down_us)) = home.pending_crash {
+            home.pending_crash = None;
+            let crash_count = home.crash_count;
+            self.schedule(now + took / 2, Event::PendingCrash { node, crash_count, power, down_us });
         }
-        let life = self.homes[node as usize].lives;
-        self.tell_flush(node, upto);
-        self.schedule(now + took, Event::Flushed { node, life });
+        let crash_count = self.homes[node as usize].crash_count;
+        self.trace_flush(node, upto);
+        self.schedule(now + took, Event::Flushed { node, crash_count });
     }
 
     /// Completes the node's current disk write.
     pub(super) fn flushed(&mut self, node: u32) {
         let home = &mut self.homes[node as usize];
-        let Some(life) = &mut home.life else { return };
-        let shell = &mut life.outside;
+        let Some(running) = &mut home.running else { return };
+        let shell = &mut running.outside;
         let Some(group) = shell.flushing.take() else { return };
         let mut done = shell.log.commit(&group.records);
         if let (Ok(_), Some((record, round, image))) = (&done, group.image) {
-            let dies = home.doomed.is_some_and(|(point, ..)| point == Point::Released);
+            let dies = home.pending_crash.is_some_and(|(point, ..)| point == Point::Released);
             if dies {
                 // Crash in the middle of the snapshot.
-                home.disk.crash_after(home.dice.below(12) as u64);
+                home.disk.crash_after(home.rng.below(12) as u64);
             }
             let kept = shell.log.snapshot_at(record, round, &image);
             if !dies {
@@ -881,7 +882,7 @@ impl World<'_> {
         }
         shell.log.mark();
         let stable = shell.stable;
-        self.tell_stable(node, stable);
+        self.trace_stable(node, stable);
         if self.strikes(node, Point::Flushed) {
             return;
         }

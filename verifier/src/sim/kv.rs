@@ -4,7 +4,7 @@
 //! Commands and outcomes are those of `anabranch_protocols::kv`, as erased values. Any protocol whose variants have the
 //! same names and fields works.
 
-use super::check::{Check, RunEnd};
+use super::oracle::{Check, RunEnd};
 use super::tester::CheckMaker;
 use super::workload::Generator;
 use crate::check::{Model, Verdict, linear};
@@ -53,16 +53,16 @@ impl Model for Store {
 /// Generates commands on four keys. Seven in eight written values are unique, so that a read identifies its writer. A
 /// compare-and-set often expects a recently written value.
 pub fn commands() -> Arc<Generator> {
-    Arc::new(|dice: &mut Rng, number: u32| {
-        let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][dice.below(4)]));
+    Arc::new(|rng: &mut Rng, number: u32| {
+        let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][rng.below(4)]));
         let bytes = |n: u32| Value::Bytes(Bytes::from(format!("v{n}")));
-        let fresh = if dice.below(8) == 0 { bytes(0) } else { bytes(number) };
-        let command = match dice.below(8) {
+        let fresh = if rng.below(8) == 0 { bytes(0) } else { bytes(number) };
+        let command = match rng.below(8) {
             0..3 => Value::Variant(0, "Get".into(), [key].into()),
             3..6 => Value::Variant(1, "Put".into(), [key, fresh].into()),
             6 => {
-                let guess = number.saturating_sub(1 + dice.below(12) as u32);
-                let expected = dice.percent(80).then(|| Box::new(bytes(guess)));
+                let guess = number.saturating_sub(1 + rng.below(12) as u32);
+                let expected = rng.percent(80).then(|| Box::new(bytes(guess)));
                 Value::Variant(2, "CompareAndSet".into(), [key, Value::Option(expected), fresh].into())
             }
             _ => Value::Variant(3, "Delete".into(), [key].into()),
@@ -74,10 +74,10 @@ pub fn commands() -> Arc<Generator> {
 /// Like [`commands`], but sends half of the reads as a separate request, `read(command) -> outcome`.
 pub fn commands_and_reads() -> Arc<Generator> {
     let commands = commands();
-    Arc::new(move |dice: &mut Rng, number: u32| {
-        let (submit, command) = commands(dice, number);
+    Arc::new(move |rng: &mut Rng, number: u32| {
+        let (submit, command) = commands(rng, number);
         let reads = matches!(&command[..], [Value::Variant(_, name, _)] if &**name == "Get");
-        let request = if reads && dice.percent(50) { "read".to_string() } else { submit };
+        let request = if reads && rng.percent(50) { "read".to_string() } else { submit };
         (request, command)
     })
 }
@@ -85,9 +85,9 @@ pub fn commands_and_reads() -> Arc<Generator> {
 /// Generates `put(key, value)` and `get(key)` on four keys, for [`Builtin::Map`](crate::check::models::Builtin). All
 /// values are unique.
 pub fn puts_and_gets() -> Arc<Generator> {
-    Arc::new(|dice: &mut Rng, number: u32| {
-        let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][dice.below(4)]));
-        match dice.percent(50) {
+    Arc::new(|rng: &mut Rng, number: u32| {
+        let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][rng.below(4)]));
+        match rng.percent(50) {
             true => ("put".to_string(), vec![key, Value::Bytes(Bytes::from(format!("v{number}")))]),
             false => ("get".to_string(), vec![key]),
         }

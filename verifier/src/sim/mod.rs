@@ -32,8 +32,8 @@
 //! permits.
 
 pub mod campaign;
-mod check;
 pub mod checks;
+mod oracle;
 
 mod client;
 mod copies;
@@ -42,27 +42,27 @@ pub mod faults;
 pub mod file;
 pub mod kv;
 
+pub mod coverage;
 mod host;
 mod net;
 pub mod outage;
 pub mod pace;
 pub mod plan;
-pub mod reach;
 mod shadow;
 mod shapes;
 pub mod shrink;
 
+mod event_loop;
 mod storm;
-mod tell;
 mod tester;
+mod tracer;
 pub mod workload;
-mod world;
 
-pub use check::{Check, RunEnd, history};
 pub use client::{Call, End};
+pub use coverage::{Coverage, Untried, UntriedKind};
 pub use faults::{Fault, FaultKind, Faults, Kind, Tally};
+pub use oracle::{Check, RunEnd, history};
 pub use plan::{Ask, Plan, Runtime, Shape, Vary};
-pub use reach::{Coverage, Untried, UntriedKind};
 pub use shapes::Shapes;
 pub use tester::{CheckMaker, Tester};
 pub use workload::Workload;
@@ -75,7 +75,7 @@ pub struct Outcome {
     /// Simulation events processed.
     pub events: u64,
     /// The cost of checking, in rows: the rows passed to properties, plus an equivalent for counting derivations.
-    pub looked: u64,
+    pub checking_cost: u64,
     /// Messages received, including requests and replies.
     pub messages: u64,
     /// Ticks of all nodes.
@@ -87,7 +87,7 @@ pub struct Outcome {
     /// Times that a node was fenced, and discarded its later records.
     pub cut_off: u64,
     /// Durable events delivered to applications.
-    pub told: u64,
+    pub durable_events: u64,
     /// Ticks that were compared with the interpreter.
     pub compared: u64,
     /// Faults that actually happened.
@@ -97,7 +97,7 @@ pub struct Outcome {
     /// The clients' requests and their outcomes.
     pub calls: Vec<Call>,
     /// The run's coverage of the protocol.
-    pub reach: Coverage,
+    pub coverage: Coverage,
     /// The `sometimes` and `eventually` properties that held, as indices into the protocol's list.
     pub held: Vec<usize>,
     /// The violation that ended the run, if any.

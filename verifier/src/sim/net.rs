@@ -4,8 +4,8 @@
 //! Bytes travel in order, in the chunks in which they were written. When a connection breaks, a prefix of the chunks in
 //! flight arrives and the rest is lost. The hosts at both ends interpret the bytes and resume their sessions.
 
+use super::event_loop::{Event, World};
 use super::faults::Kind;
-use super::world::{Event, World};
 use crate::random::Rng;
 use anabranch_core::host;
 use std::cell::Cell;
@@ -106,7 +106,7 @@ pub(super) struct Connection {
 }
 
 /// One direction of a link.
-pub(super) struct Way {
+pub(super) struct Direction {
     pub from: u32,
     pub to: u32,
     /// Packets in flight. Each has an arrival scheduled, or is stalled by a partition.
@@ -118,13 +118,13 @@ pub(super) struct Way {
     pub lag: Option<(u64, u64)>,
     /// The factor by which this direction's latency exceeds the usual one.
     far: u64,
-    dice: Rng,
+    rng: Rng,
 }
 
 /// The link between two endpoints.
 pub(super) struct Link {
     /// Direction 0 goes from the lower endpoint to the higher one.
-    pub ways: [Way; 2],
+    pub directions: [Direction; 2],
     /// Incremented whenever the link's connections break.
     epoch: u32,
     /// Connections that are neither broken nor closed at both ends.
@@ -133,10 +133,10 @@ pub(super) struct Link {
 
 impl Link {
     pub fn new(seed: u64, low: u32, high: u32, number: u32, uneven: bool) -> Link {
-        let way = |from, to, side: u64| {
+        let direction = |from, to, side: u64| {
             let number = u64::from(number) << 1 | side;
             let far = [1, 1, 4, 16, 64][Rng::part(seed, 6 << 32 | number).below(5)];
-            Way {
+            Direction {
                 from,
                 to,
                 flight: VecDeque::new(),
@@ -144,10 +144,10 @@ impl Link {
                 last_us: 0,
                 lag: None,
                 far: if uneven { far } else { 1 },
-                dice: Rng::part(seed, 1 << 32 | number),
+                rng: Rng::part(seed, 1 << 32 | number),
             }
         };
-        Link { ways: [way(low, high, 0), way(high, low, 1)], epoch: 0, open: Vec::new() }
+        Link { directions: [direction(low, high, 0), direction(high, low, 1)], epoch: 0, open: Vec::new() }
     }
 
     /// Whether the link has an open connection.
@@ -156,7 +156,7 @@ impl Link {
     }
 
     fn side(&self, place: u32) -> usize {
-        usize::from(place == self.ways[1].from)
+        usize::from(place == self.directions[1].from)
     }
 }
 
@@ -180,7 +180,7 @@ impl World<'_> {
     fn sock(&mut self, place: u32, connection: u32) -> Option<&mut Sock> {
         let (number, nodes) = (self.end(connection, place)?, self.nodes());
         let sock = match self.homes.get_mut(place as usize) {
-            Some(home) => home.life.as_mut()?.socket(number),
+            Some(home) => home.running.as_mut()?.socket(number),
             None => self.clients[(place - nodes) as usize].core.socket(number),
         };
         sock.filter(|sock| sock.connection == connection)
@@ -192,22 +192,22 @@ impl World<'_> {
         let link = self.connections[connection as usize].link;
         let state = &mut self.links[link as usize];
         let (epoch, side) = (state.epoch, state.side(from));
-        let way = &mut state.ways[side];
+        let direction = &mut state.directions[side];
         let mut delay = 300;
         if vary {
-            delay = 80 + way.dice.word() % 400;
-            if way.dice.below(16) == 0 {
-                delay += way.dice.word() % 3000;
+            delay = 80 + direction.rng.word() % 400;
+            if direction.rng.below(16) == 0 {
+                delay += direction.rng.word() % 3000;
             }
         }
-        delay *= way.far;
-        let lagged = way.lag.filter(|&(until, _)| now < until);
+        delay *= direction.far;
+        let lagged = direction.lag.filter(|&(until, _)| now < until);
         if let Some((_, by)) = lagged {
-            delay += if vary { way.dice.word() % by.max(1) } else { by };
+            delay += if vary { direction.rng.word() % by.max(1) } else { by };
         }
-        let at = (now + delay).max(way.last_us + 1);
-        way.last_us = at;
-        way.flight.push_back((connection, packet));
+        let at = (now + delay).max(direction.last_us + 1);
+        direction.last_us = at;
+        direction.flight.push_back((connection, packet));
         if lagged.is_some() {
             self.outcome.faults.count(Kind::Delay);
         }
@@ -220,24 +220,24 @@ impl World<'_> {
         if state.epoch != epoch {
             return;
         }
-        let (from, to) = (state.ways[side].from, state.ways[side].to);
+        let (from, to) = (state.directions[side].from, state.directions[side].to);
         if self.is_cut(from, to) {
-            self.links[link as usize].ways[side].stalled += 1;
+            self.links[link as usize].directions[side].stalled += 1;
             self.cut_felt(from, to);
             return;
         }
-        let Some((connection, packet)) = self.links[link as usize].ways[side].flight.pop_front() else {
+        let Some((connection, packet)) = self.links[link as usize].directions[side].flight.pop_front() else {
             return;
         };
         let now = Duration::from_micros(self.now_us);
         match packet {
             Packet::Open => {
                 let notes = Some((self.homes[to as usize].written.clone(), from));
-                let Some(life) = self.homes[to as usize].life.as_mut() else {
+                let Some(running) = self.homes[to as usize].running.as_mut() else {
                     return self.put(connection, to, Packet::Refused);
                 };
                 let sock = Sock { connection, open: Some(true), notes, ..Sock::default() };
-                let number = life.accept(now, |_, _| Ok(sock)).expect("there is a socket");
+                let number = running.accept(now, |_, _| Ok(sock)).expect("there is a socket");
                 self.connections[connection as usize].ends[0] = Some(number);
                 self.put(connection, to, Packet::Accepted);
                 self.carry(to);
@@ -284,8 +284,8 @@ impl World<'_> {
         let now = Duration::from_micros(self.now_us);
         match self.homes.get_mut(place as usize) {
             Some(home) => {
-                if let Some(life) = &mut home.life {
-                    life.ready(number, true, now);
+                if let Some(running) = &mut home.running {
+                    running.ready(number, true, now);
                     self.carry(place);
                     self.wake(place);
                 }
@@ -303,7 +303,7 @@ impl World<'_> {
         let (nodes, notes) =
             (self.nodes(), self.homes.get(from as usize).map(|home| (home.written.clone(), to)));
         let sock = match self.homes.get_mut(from as usize) {
-            Some(home) => home.life.as_mut().and_then(|life| life.socket(number)),
+            Some(home) => home.running.as_mut().and_then(|running| running.socket(number)),
             None => self.clients[(from - nodes) as usize].core.socket(number),
         };
         let sock = sock.expect("it was just made");
@@ -335,13 +335,13 @@ impl World<'_> {
             }
             return wrote;
         }
-        let Some(life) = &mut self.homes[place as usize].life else { return wrote };
+        let Some(running) = &mut self.homes[place as usize].running else { return wrote };
         let (closed, dialled) =
-            (std::mem::take(&mut life.outside.closed), std::mem::take(&mut life.outside.dialled));
+            (std::mem::take(&mut running.outside.closed), std::mem::take(&mut running.outside.dialled));
         for sock in closed {
             let connection = &self.connections[sock.connection as usize];
             let link = &self.links[connection.link as usize];
-            let other = link.ways[link.side(place)].to;
+            let other = link.directions[link.side(place)].to;
             wrote |= self.send(sock.connection, place, other, sock.output);
             self.shut(sock.connection, place);
         }
@@ -359,10 +359,10 @@ impl World<'_> {
         self.fold(bytes.len() as u64 ^ u64::from(from) << 32 ^ u64::from(to) << 40);
         self.fold(u64::from(u32::from_le_bytes(bytes[24..28].try_into().expect("a frame's header"))));
         if from >= self.nodes() {
-            self.client_said(from, to, &bytes);
+            self.client_sent(from, to, &bytes);
         }
-        if self.teller.is_some() {
-            self.tell_written(from, to, &bytes);
+        if self.tracer.is_some() {
+            self.trace_written(from, to, &bytes);
         }
         self.put(connection, from, Packet::Data(bytes));
         true
@@ -389,12 +389,12 @@ impl World<'_> {
         state.epoch += 1;
         let open = std::mem::take(&mut state.open);
         for side in 0..2 {
-            let way = &mut self.links[link as usize].ways[side];
-            let (from, to) = (way.from, way.to);
-            let arrive = way.dice.below(way.flight.len() + 1);
-            way.last_us = self.now_us;
-            way.stalled = 0;
-            let mut flight = std::mem::take(&mut way.flight);
+            let direction = &mut self.links[link as usize].directions[side];
+            let (from, to) = (direction.from, direction.to);
+            let arrive = direction.rng.below(direction.flight.len() + 1);
+            direction.last_us = self.now_us;
+            direction.stalled = 0;
+            let mut flight = std::mem::take(&mut direction.flight);
             if to >= self.nodes() || self.is_cut(from, to) {
                 flight.clear();
             }
@@ -442,17 +442,17 @@ impl World<'_> {
             }
             let Some(link) = self.link_of(a, b) else { continue };
             for side in 0..2 {
-                let way = &self.links[link as usize].ways[side];
-                if self.is_cut(way.from, way.to) {
+                let direction = &self.links[link as usize].directions[side];
+                if self.is_cut(direction.from, direction.to) {
                     continue;
                 }
                 let state = &mut self.links[link as usize];
                 let epoch = state.epoch;
-                let way = &mut state.ways[side];
-                for _ in 0..std::mem::take(&mut way.stalled) {
-                    let at = (self.now_us + 100 + way.dice.word() % 500).max(way.last_us + 1);
-                    way.last_us = at;
-                    self.heap.push(super::world::Entry::new(
+                let direction = &mut state.directions[side];
+                for _ in 0..std::mem::take(&mut direction.stalled) {
+                    let at = (self.now_us + 100 + direction.rng.word() % 500).max(direction.last_us + 1);
+                    direction.last_us = at;
+                    self.heap.push(super::event_loop::Entry::new(
                         at,
                         &mut self.number,
                         Event::Arrive { link, side: side as u8, epoch },
@@ -466,7 +466,7 @@ impl World<'_> {
         for cut in &mut self.cuts {
             let one = cut.from.contains(&from) && cut.to.contains(&to);
             let back = cut.both && cut.from.contains(&to) && cut.to.contains(&from);
-            if (one || back) && !std::mem::replace(&mut cut.felt, true) {
+            if (one || back) && !std::mem::replace(&mut cut.has_blocked, true) {
                 self.outcome.faults.count(if cut.both { Kind::Partition } else { Kind::Oneway });
             }
         }

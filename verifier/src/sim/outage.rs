@@ -86,8 +86,8 @@ fn responses(
     };
     let infos = tester.protocol.role_infos();
     let crash = |node: u32| {
-        let seat = tester.layout.seat(NodeIndex(node))?;
-        let instance = (infos[usize::from(seat.role)].whole.unwrap_or(seat.role), seat.instance);
+        let position = tester.layout.position(NodeIndex(node))?;
+        let instance = (infos[usize::from(position.role)].whole.unwrap_or(position.role), position.instance);
         let what = FaultKind::Crash { node, point: Point::Now, power: false, down_us: 2 * end_us };
         down.contains(&instance).then_some(Fault { at_us: fails_us, what })
     };

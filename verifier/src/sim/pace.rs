@@ -101,20 +101,20 @@ impl Pace {
     }
 
     /// Extends most clock jumps past one of the durations in `leaps_ms`.
-    pub(super) fn leap(&self, faults: &mut [Fault], dice: &mut Rng) {
+    pub(super) fn leap(&self, faults: &mut [Fault], rng: &mut Rng) {
         for fault in faults.iter_mut().filter(|_| !self.leaps_ms.is_empty()) {
             if let FaultKind::Skew { by_ms, .. } = &mut fault.what
-                && dice.percent(75)
+                && rng.percent(75)
             {
-                *by_ms += dice.pick(&self.leaps_ms);
+                *by_ms += rng.pick(&self.leaps_ms);
             }
         }
     }
 
     /// Picks a span in which timers matter. Half of the time, it is long enough for all timers to fire in sequence.
-    pub fn span(&self, dice: &mut Rng) -> Option<Span> {
+    pub fn span(&self, rng: &mut Rng) -> Option<Span> {
         let last = self.steps_us.last()?;
-        let step = if dice.percent(50) { last } else { dice.pick(&self.steps_us) };
+        let step = if rng.percent(50) { last } else { rng.pick(&self.steps_us) };
         let us = step.saturating_mul(4).min(self.most_us);
         Some(Span { us, longest_us: us, slow: true })
     }

@@ -165,9 +165,9 @@ impl Vary {
 }
 
 /// Picks the roles that use group commit: none in half of the runs, and never all.
-fn committing(roles: usize, dice: &mut Rng) -> u64 {
+fn committing(roles: usize, rng: &mut Rng) -> u64 {
     let all = (1 << roles.min(63)) - 1;
-    if dice.percent(50) { 0 } else { dice.word() % all }
+    if rng.percent(50) { 0 } else { rng.word() % all }
 }
 
 /// The time at which all faults have ended.
@@ -182,10 +182,10 @@ pub(super) fn calm_us(faults: &[Fault]) -> u64 {
 /// rarely coincide there. Faults spread over milliseconds do, but never overlap with timers. Runs therefore use both
 /// scales, and one run in four lasts as long as the protocol's timers need.
 fn span(shape: &Shape, pace: &Pace, seed: u64) -> Span {
-    let mut dice = Rng::part(seed, 4);
+    let mut rng = Rng::part(seed, 4);
     let hurried = |by: u64| Span { us: shape.span_us / by, longest_us: shape.span_us, slow: false };
-    match if shape.faults.holds().is_some() { 0 } else { dice.below(4) } {
-        0 => pace.span(&mut dice).unwrap_or(hurried(1)),
+    match if shape.faults.holds().is_some() { 0 } else { rng.below(4) } {
+        0 => pace.span(&mut rng).unwrap_or(hurried(1)),
         n => hurried([1, 8, 64][n - 1]),
     }
 }
@@ -243,22 +243,22 @@ impl Plan {
         let shape = &Shape { speculates: shape.speculates && !protocol.is_sharded(), ..shape.clone() };
         let count = shape.clients.max(1);
         let each = u64::from(shape.requests / count).max(1);
-        let mut dice = Rng::part(seed, 1);
+        let mut rng = Rng::part(seed, 1);
         let span = span(shape, pace, seed);
         let span_us = span.us;
         // The mean think time varies between runs.
-        let think = span_us / each * [1, 2, 4][dice.below(3)] / 2;
+        let think = span_us / each * [1, 2, 4][rng.below(3)] / 2;
         let mut clients = vec![Vec::new(); count as usize];
         let workload = workload.some(&mut Rng::part(seed, 9));
         for number in 0..shape.requests {
-            let mut dice = Rng::part(seed, 1000 + u64::from(number));
-            let think_us = dice.word() % (2 * think).max(1);
-            let ask = workload.generate(protocol, &mut dice, number);
+            let mut rng = Rng::part(seed, 1000 + u64::from(number));
+            let think_us = rng.word() % (2 * think).max(1);
+            let ask = workload.generate(protocol, &mut rng, number);
             clients[(number % count) as usize].push(Ask { think_us, ..ask });
         }
         let mut faults = shape.faults.generate(&mut Rng::part(seed, 2), layout.nodes(), count, span);
         if let Some(rate) = shape.faults.holds() {
-            faults.extend(super::storm::draw(protocol, &layout, rate, span_us, &mut Rng::part(seed, 12)));
+            faults.extend(super::storm::generate(protocol, &layout, rate, span_us, &mut Rng::part(seed, 12)));
             faults.sort_by_key(|fault| fault.at_us);
         }
         super::fate::disturb_barriers(
@@ -274,9 +274,9 @@ impl Plan {
         let roles = layout.roles.len();
         // Only in slow runs can requests coincide with the longer timers.
         let together = Rng::part(seed, 11).percent(if span.slow { 66 } else { 33 });
-        let drawn = (committing(roles, &mut Rng::part(seed, 10)), Rng::part(seed, 8).percent(50));
+        let generated = (committing(roles, &mut Rng::part(seed, 10)), Rng::part(seed, 8).percent(50));
         let (committing, cuts_off) =
-            shape.deployed.filter(|_| Rng::part(seed, 21).percent(50)).unwrap_or(drawn);
+            shape.deployed.filter(|_| Rng::part(seed, 21).percent(50)).unwrap_or(generated);
         // In half of the runs `forget` rules see every event, as they do in deployed nodes.
         let vary = Vary {
             forgets: Rng::part(seed, 3).percent(50),
@@ -315,13 +315,13 @@ impl Plan {
     /// Adds more faults to the plan. `more` numbers the attempt, and selects the RNG stream.
     pub fn more_faults(&mut self, protocol: &dyn Protocol, shape: &Shape, pace: &Pace, more: u64) {
         let (nodes, clients) = (self.layout.nodes(), self.clients.len() as u32);
-        let mut dice = Rng::part(self.seed, 5 << 32 | more);
+        let mut rng = Rng::part(self.seed, 5 << 32 | more);
         let span = span(shape, pace, self.seed);
-        let mut further = shape.faults.beside(&self.faults).generate(&mut dice, nodes, clients, span);
+        let mut further = shape.faults.beside(&self.faults).generate(&mut rng, nodes, clients, span);
         pace.leap(&mut further, &mut Rng::part(self.seed, 20 << 32 | more));
         self.faults.extend(further);
         if let Some(rate) = shape.faults.holds() {
-            self.faults.extend(super::storm::draw(protocol, &self.layout, rate, span.us, &mut dice));
+            self.faults.extend(super::storm::generate(protocol, &self.layout, rate, span.us, &mut rng));
         }
         self.faults.sort_by_key(|fault| fault.at_us);
         self.calm();

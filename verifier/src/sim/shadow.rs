@@ -6,7 +6,7 @@ use crate::compiled::RoleShapes;
 use crate::engine::difference;
 use crate::engine::{Engine as _, Facts, Input};
 use crate::interp::{Interp, Machines, Origins};
-use crate::sim::check::items;
+use crate::sim::oracle::items;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, Ids, Layout, Node, NodeIndex, Outbox, Protocol, Setup, TickArgs};
 use anabranch_core::value::Value;
@@ -23,14 +23,14 @@ pub(super) struct Shadow {
     ir: Arc<ir::Protocol>,
     layout: Arc<Layout>,
     roles: Vec<RoleShapes>,
-    nodes: Vec<Half>,
+    nodes: Vec<ShadowNode>,
     /// Ticks compared.
     pub ticks: u64,
     /// The watched rules that fired.
     pub fired: BTreeSet<RuleId>,
 }
 
-struct Half {
+struct ShadowNode {
     role: u16,
     interp: Interp,
     /// The incarnation to restart the interpreter with, before its first tick.
@@ -52,17 +52,17 @@ impl Shadow {
         let layout = plan.layout.clone();
         let defaults: BTreeMap<String, Value> =
             protocol.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
-        let nodes = (0..layout.nodes()).filter_map(|n| layout.seat(NodeIndex(n)));
-        let nodes = nodes.map(|seat| {
+        let nodes = (0..layout.nodes()).filter_map(|n| layout.position(NodeIndex(n)));
+        let nodes = nodes.map(|position| {
             let (layout, params) = (layout.clone(), plan.params.clone());
-            let setup = Setup { params, ids: Ids::Hashed, ..Setup::first(layout, seat) };
+            let setup = Setup { params, ids: Ids::Hashed, ..Setup::first(layout, position) };
             let mut interp = Interp::new(ir.clone(), Arc::new(Thunks(protocol)), &setup, &defaults);
             interp.lazy(plan.vary.forgets);
-            let own = ir.rules_of(RoleId(u32::from(seat.role))).map(|(id, _)| id);
+            let own = ir.rules_of(RoleId(u32::from(position.role))).map(|(id, _)| id);
             interp.watch(own.filter(|id| !known.contains(id)).collect());
-            let machines = ir.machines.iter().any(|m| m.role.0 == u32::from(seat.role));
-            Half {
-                role: seat.role,
+            let machines = ir.machines.iter().any(|m| m.role.0 == u32::from(position.role));
+            ShadowNode {
+                role: position.role,
                 interp,
                 restart: None,
                 arrived: Facts::new(),

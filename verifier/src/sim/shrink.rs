@@ -158,7 +158,7 @@ impl Search<'_> {
             false => self.tester.run_closely_for(plan, events.min(self.left)),
         };
         self.runs += 1;
-        self.left -= (outcome.events + outcome.looked / ROWS).min(self.left);
+        self.left -= (outcome.events + outcome.checking_cost / ROWS).min(self.left);
         outcome
     }
 
@@ -189,9 +189,9 @@ impl Search<'_> {
         (0..=self.seeds).any(|n| {
             let mut plan = Plan { seed: plan.seed + n, ..plan.clone() };
             if n % 2 == 1 {
-                let mut dice = Rng::part(plan.seed, 7);
+                let mut rng = Rng::part(plan.seed, 7);
                 for fault in &mut plan.faults {
-                    fault.at_us = fault.at_us / 2 + dice.word() % fault.at_us.max(1);
+                    fault.at_us = fault.at_us / 2 + rng.word() % fault.at_us.max(1);
                 }
                 plan.faults.sort_by_key(|fault| fault.at_us);
                 plan.calm();

@@ -4,8 +4,8 @@
 //! protocol notices nothing: for example, a member is considered up to date while data for it is still in flight.
 //! Holding all names at once would stop all progress, so each run holds a different subset, as in swarm testing.
 
+use super::event_loop::{Event, World};
 use super::faults::{Fault, FaultKind, Kind};
-use super::world::{Event, World};
 use crate::random::Rng;
 use anabranch_core::node::{Layout, NodeIndex, Protocol};
 use anabranch_core::wire::Reader;
@@ -17,37 +17,38 @@ const CHOSEN: usize = 40;
 const TIMES: f64 = 10.0;
 
 /// Generates the holds for a run of length `span_us`. A `rate` of 2 gives twice the usual number.
-pub(super) fn draw(
+pub(super) fn generate(
     protocol: &dyn Protocol,
     layout: &Layout,
     rate: f64,
     span_us: u64,
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Vec<Fault> {
     // Retry, because with few message names often none is chosen.
     (0..20)
-        .map(|_| choose(protocol, layout, rate, span_us, dice))
+        .map(|_| choose(protocol, layout, rate, span_us, rng))
         .find(|holds| !holds.is_empty())
         .unwrap_or_default()
 }
 
-fn choose(protocol: &dyn Protocol, layout: &Layout, rate: f64, span_us: u64, dice: &mut Rng) -> Vec<Fault> {
+fn choose(protocol: &dyn Protocol, layout: &Layout, rate: f64, span_us: u64, rng: &mut Rng) -> Vec<Fault> {
     let all: Vec<u32> = (0..layout.nodes()).collect();
     let mut holds = Vec::new();
     for info in protocol.messages() {
-        let takes = |node: &u32| layout.seat(NodeIndex(*node)).is_some_and(|seat| seat.role == info.role);
+        let takes =
+            |node: &u32| layout.position(NodeIndex(*node)).is_some_and(|position| position.role == info.role);
         let receivers: Vec<u32> = all.iter().copied().filter(takes).collect();
-        if receivers.is_empty() || !dice.percent(CHOSEN) {
+        if receivers.is_empty() || !rng.percent(CHOSEN) {
             continue;
         }
-        for _ in 0..dice.within(0, (2.0 * TIMES * rate).ceil() as usize) {
+        for _ in 0..rng.within(0, (2.0 * TIMES * rate).ceil() as usize) {
             let (mut from, mut to) = (all.clone(), receivers.clone());
-            if to.len() == 1 || dice.percent(30) {
-                from = vec![*dice.pick(&from)];
-            } else if dice.percent(80) {
-                to = vec![*dice.pick(&to)];
+            if to.len() == 1 || rng.percent(30) {
+                from = vec![*rng.pick(&from)];
+            } else if rng.percent(80) {
+                to = vec![*rng.pick(&to)];
             }
-            let [at_us, for_us] = [span_us, span_us / 2].map(|most| dice.word() % most.max(1));
+            let [at_us, for_us] = [span_us, span_us / 2].map(|most| rng.word() % most.max(1));
             holds
                 .push(Fault { at_us, what: FaultKind::Hold { message: info.name.into(), from, to, for_us } });
         }
@@ -78,11 +79,11 @@ impl World<'_> {
                     let home = &mut self.homes[node as usize];
                     // Release some early, so that messages of the same name also overtake each other.
                     let sooner =
-                        if home.dice.percent(20) { home.dice.word() % (until - self.now_us) } else { 0 };
-                    let life = home.lives;
+                        if home.rng.percent(20) { home.rng.word() % (until - self.now_us) } else { 0 };
+                    let crash_count = home.crash_count;
                     self.schedule(
                         until - sooner,
-                        Event::Held { node, life, from: sender, bytes: bytes.to_vec() },
+                        Event::Held { node, crash_count, from: sender, bytes: bytes.to_vec() },
                     );
                 }
             }
@@ -92,11 +93,11 @@ impl World<'_> {
 
     /// Delivers a held message. A later incarnation receives it only once it has started, and only if it does not share
     /// fate with the sender.
-    pub(super) fn release(&mut self, node: u32, life: u32, from: u32, message: &[u8]) {
+    pub(super) fn release(&mut self, node: u32, crash_count: u32, from: u32, message: &[u8]) {
         let home = &self.homes[node as usize];
         let both = |group: &Vec<NodeIndex>| [node, from].iter().all(|one| group.contains(&NodeIndex(*one)));
-        let has_started = || home.life.as_ref().is_some_and(|life| life.counted().steps > 0);
-        if home.lives == life || from != node && !self.fates.iter().any(both) && has_started() {
+        let has_started = || home.running.as_ref().is_some_and(|running| running.counted().steps > 0);
+        if home.crash_count == crash_count || from != node && !self.fates.iter().any(both) && has_started() {
             self.late(node, from, message);
         }
     }

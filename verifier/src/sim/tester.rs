@@ -1,14 +1,14 @@
 //! The simulator's entry point: a protocol prepared for running plans.
 
-use super::check::{Check, Checks};
 use super::copies::{self, Copies};
+use super::event_loop::World;
+use super::oracle::{Check, Checks};
 use super::pace::Pace;
 use super::plan::{Plan, Shape};
 use super::shadow::Shadow;
 use super::shapes::Shapes;
-use super::tell::Teller;
+use super::tracer::Tracer;
 use super::workload::Workload;
-use super::world::World;
 use super::{Outcome, Violation};
 use crate::engine::{Panic, catch_quietly};
 use crate::property::Properties;
@@ -241,10 +241,10 @@ impl Tester {
 
     /// Runs a plan and records a trace. Properties are evaluated after every macro-step.
     pub fn replay(&self, plan: &Plan) -> (Outcome, Trace) {
-        let teller = Teller::new(self.protocol, &self.ir, plan);
+        let tracer = Tracer::new(self.protocol, &self.ir, plan);
         // The interpreter knows which rule derived a row, but cannot roll back with a speculating node.
         let shadow = || Box::new(Shadow::new(self.protocol, &self.ir, plan, &BTreeSet::new()).with_origins());
-        let (outcome, trace) = self.go(plan, (!plan.vary.speculates).then(shadow), Some(teller), 1, u64::MAX);
+        let (outcome, trace) = self.go(plan, (!plan.vary.speculates).then(shadow), Some(tracer), 1, u64::MAX);
         (outcome, trace.unwrap_or_default())
     }
 
@@ -252,7 +252,7 @@ impl Tester {
     /// rules derived a row.
     pub fn trace(&self, plan: &Plan) -> (Outcome, Trace) {
         let (outcome, trace) =
-            self.go(plan, None, Some(Teller::new(self.protocol, &self.ir, plan)), 1, u64::MAX);
+            self.go(plan, None, Some(Tracer::new(self.protocol, &self.ir, plan)), 1, u64::MAX);
         (outcome, trace.unwrap_or_default())
     }
 
@@ -270,9 +270,9 @@ impl Tester {
     /// Runs a plan, and also returns whether a node has an alarm at the end.
     pub(super) fn run_for_alarm(&self, plan: &Plan) -> (Outcome, bool) {
         self.with_world(plan, None, None, self.every, u64::MAX, |world| {
-            let mut nodes = world.homes.iter().filter_map(|home| home.life.as_ref());
-            let has_alarm =
-                nodes.any(|life| life.node().some_rows("alarm", 0, 1).is_some_and(|rows| !rows.is_empty()));
+            let mut nodes = world.homes.iter().filter_map(|home| home.running.as_ref());
+            let has_alarm = nodes
+                .any(|running| running.node().some_rows("alarm", 0, 1).is_some_and(|rows| !rows.is_empty()));
             (world.outcome, has_alarm)
         })
     }
@@ -281,12 +281,12 @@ impl Tester {
         &self,
         plan: &Plan,
         shadow: Option<Box<Shadow>>,
-        teller: Option<Teller>,
+        tracer: Option<Tracer>,
         every: u32,
         events: u64,
     ) -> (Outcome, Option<Trace>) {
-        self.with_world(plan, shadow, teller, every, events, |world| {
-            (world.outcome, world.teller.map(Teller::finish))
+        self.with_world(plan, shadow, tracer, every, events, |world| {
+            (world.outcome, world.tracer.map(Tracer::finish))
         })
     }
 
@@ -295,7 +295,7 @@ impl Tester {
         &self,
         plan: &Plan,
         shadow: Option<Box<Shadow>>,
-        teller: Option<Teller>,
+        tracer: Option<Tracer>,
         every: u32,
         events: u64,
         end: fn(World<'_>) -> T,
@@ -312,9 +312,9 @@ impl Tester {
             every,
             owed,
         );
-        checks.begin(|seat| {
+        checks.begin(|position| {
             self.protocol
-                .node(Setup { params: plan.params.clone(), ..Setup::first(plan.layout.clone(), seat) })
+                .node(Setup { params: plan.params.clone(), ..Setup::first(plan.layout.clone(), position) })
         });
         let mut world = World::new(self.protocol, plan, &self.shapes, checks);
         world.clients.iter_mut().filter(|_| self.compares).for_each(|client| client.core.share_session());
@@ -335,25 +335,25 @@ impl Tester {
             .iter()
             .filter(|r| r.kind == ir::RelationKind::Message && r.call.is_none() && !plan.vary.speculates);
         world.keyed = messages.filter_map(|r| Some((r.name.clone(), (r.key?, BTreeMap::new())))).collect();
-        world.teller = teller;
+        world.tracer = tracer;
         world.most_events = events;
         // A node's panic is a violation too. Afterwards, only the run's results and trace are read.
         if let Err(Panic(text)) = catch_quietly(|| world.run()) {
             let violation =
                 Violation { property: "panic".into(), text, time_us: world.now_us, nodes: Vec::new() };
-            world.tell_violation(&violation);
+            world.trace_violation(&violation);
             world.outcome.violation = Some(violation);
         }
         world.outcome.held = world.checks.held();
-        world.outcome.looked += world.checks.looked;
-        world.outcome.reach.matched = world.checks.matched();
+        world.outcome.checking_cost += world.checks.checking_cost;
+        world.outcome.coverage.matched = world.checks.matched();
         let calls = std::mem::take(&mut world.outcome.calls);
-        world.outcome.reach.called(&calls);
+        world.outcome.coverage.called(&calls);
         world.outcome.calls = calls;
         if let Some(shadow) = &mut world.shadow {
-            (world.outcome.compared, world.outcome.reach.watched) = (shadow.ticks, 1);
-            world.outcome.reach.fired = std::mem::take(&mut shadow.fired);
-            self.fired.borrow_mut().extend(&world.outcome.reach.fired);
+            (world.outcome.compared, world.outcome.coverage.watched) = (shadow.ticks, 1);
+            world.outcome.coverage.fired = std::mem::take(&mut shadow.fired);
+            self.fired.borrow_mut().extend(&world.outcome.coverage.fired);
         }
         end(world)
     }

@@ -37,7 +37,7 @@ pub enum ArgumentError {
 #[derive(Clone)]
 pub struct Workload {
     requests: Vec<RequestInfo>,
-    drawn: Requests,
+    generated: Requests,
     generator: Option<Arc<Generator>>,
     /// The user's values for an argument, by request tag and argument index.
     given: BTreeMap<(u16, usize), Vec<Value>>,
@@ -57,8 +57,8 @@ impl Workload {
         let parsed = super::tester::rules_of(protocol);
         let mut constants = parsed.map(|p| Constants::of(&p)).unwrap_or_default();
         constants.set(params);
-        let drawn = Requests::new(Request::all(protocol), &constants, layout);
-        Workload { requests: protocol.requests(), drawn, generator: None, given: BTreeMap::new() }
+        let generated = Requests::new(Request::all(protocol), &constants, layout);
+        Workload { requests: protocol.requests(), generated, generator: None, given: BTreeMap::new() }
     }
     /// Requests from `generator`.
     pub fn of(protocol: &dyn Protocol, layout: Arc<Layout>, generator: Arc<Generator>) -> Workload {
@@ -87,27 +87,27 @@ impl Workload {
     }
 
     /// Specializes the workload for one run: its own mix of requests, with values that they share.
-    pub fn some(&self, dice: &mut Rng) -> Workload {
+    pub fn some(&self, rng: &mut Rng) -> Workload {
         if self.is_empty() || self.generator.is_some() {
             return self.clone();
         }
-        let drawn = self.drawn.some(dice);
-        let drawn = if dice.percent(50) { drawn.with_few_values(dice) } else { drawn };
-        Workload { drawn, ..self.clone() }
+        let generated = self.generated.some(rng);
+        let generated = if rng.percent(50) { generated.with_few_values(rng) } else { generated };
+        Workload { generated, ..self.clone() }
     }
 
     /// Generates request `number`, without a think time.
     ///
     /// # Panics
     /// If the user's generator names an unknown request, or returns arguments that do not match its schema.
-    pub fn generate(&self, protocol: &dyn Protocol, dice: &mut Rng, number: u32) -> Ask {
+    pub fn generate(&self, protocol: &dyn Protocol, rng: &mut Rng, number: u32) -> Ask {
         let (request, mut values, mut after) = match &self.generator {
             None => {
-                let asked = self.drawn.generate(dice, number);
+                let asked = self.generated.generate(rng, number);
                 (&self.requests[asked.request], asked.args, asked.after)
             }
             Some(generator) => {
-                let (name, values): (String, Vec<Value>) = generator(dice, number);
+                let (name, values): (String, Vec<Value>) = generator(rng, number);
                 let request = self.requests.iter().find(|r| r.name == name);
                 let request =
                     request.unwrap_or_else(|| panic!("`{}` has no request `{name}`", protocol.name()));
@@ -116,7 +116,7 @@ impl Workload {
             }
         };
         for ((_, place), given) in self.given.iter().filter(|((tag, _), _)| *tag == request.tag) {
-            values[*place] = dice.pick(given).clone();
+            values[*place] = rng.pick(given).clone();
             after.iter_mut().for_each(|after| after.spare(*place));
         }
         Ask { tag: request.tag, args: encoded(request, &values), after, think_us: 0 }

@@ -10,12 +10,12 @@
 //! - Nodes are indices into [`Trace::nodes`], and clients are numbers below [`Trace::clients`].
 
 mod history;
+mod print;
 mod step;
-mod tell;
 mod wellformed;
 
+pub use print::Detail;
 pub use step::{Answer, Change, Derived, Fact, LogRecord, Reply, RuleRef, Step, TickStep, What};
-pub use tell::Detail;
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

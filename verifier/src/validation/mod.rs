@@ -10,11 +10,11 @@ mod sampler;
 use crate::engine::{Answer, Engine, Facts, Input, Outcome, ROWS, catch_quietly};
 use crate::eval::{Closed, Items, closed, steps};
 use crate::interp::Interp;
+use crate::model::SetupError;
+use crate::model::sizes::layout;
+use crate::model::system::plain;
 use crate::random::Rng;
 use crate::workload::BEGIN_MS;
-use crate::world::SetupError;
-use crate::world::sizes::layout;
-use crate::world::system::plain;
 use anabranch_core::node::{Ids, Layout, NodePosition, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::query::body_vars;
@@ -182,11 +182,11 @@ impl Validator<'_> {
             if trial >= TRIALS && firings.values().all(|n| *n >= FIRINGS) {
                 break;
             }
-            let mut dice = Rng::part(seed, trial as u64);
-            sampler.choose_values(&mut dice);
+            let mut rng = Rng::part(seed, trial as u64);
+            sampler.choose_values(&mut rng);
             let watched = firings.keys().copied().collect();
             // The evaluator panics on values that fit no declared type, which a random state may hold.
-            let Ok(result) = catch_quietly(|| self.trial(&sampler, watched, &mut dice)) else { continue };
+            let Ok(result) = catch_quietly(|| self.trial(&sampler, watched, &mut rng)) else { continue };
             ticks += result.ticks;
             result.fired.iter().for_each(|rule| *firings.entry(*rule).or_default() += 1);
             match result.difference {
@@ -212,8 +212,8 @@ impl Validator<'_> {
         for param in &protocol.params {
             params.entry(param.name.clone()).or_insert_with(|| closed::usual(&param.ty, protocol));
         }
-        let seat = NodePosition { role: version.role.0 as u16, instance, partition: 0 };
-        let setup = Setup { ids: Ids::Hashed, ..Setup::first(self.layout.clone(), seat) };
+        let position = NodePosition { role: version.role.0 as u16, instance, partition: 0 };
+        let setup = Setup { ids: Ids::Hashed, ..Setup::first(self.layout.clone(), position) };
         let mut node = Interp::new(protocol.clone(), leaves.clone(), &setup, &params);
         node.bound(ROWS);
         node.generate_from(self.variables.clone());
@@ -221,12 +221,12 @@ impl Validator<'_> {
     }
 
     /// Runs both versions for a few ticks from one state.
-    fn trial(&self, sampler: &Sampler<'_>, watched: BTreeSet<RuleId>, dice: &mut Rng) -> Trial {
+    fn trial(&self, sampler: &Sampler<'_>, watched: BTreeSet<RuleId>, rng: &mut Rng) -> Trial {
         let [before, after] = &self.versions;
         let instances = self.layout.roles[before.role.index()].instances as usize;
-        let (reading, instance) = (dice.below(READINGS as usize), dice.below(instances) as u32);
+        let (reading, instance) = (rng.below(READINGS as usize), rng.below(instances) as u32);
         let [mut old, mut new] = [before, after].map(|version| self.node(version, reading, instance));
-        let (state, incarnation) = (sampler.state(dice), dice.within(1, 2) as u64);
+        let (state, incarnation) = (sampler.state(rng), rng.within(1, 2) as u64);
         self.guesses();
         new.restart(incarnation, after.import(before, &state), Default::default());
         let mut guessed_after = self.guesses();
@@ -239,8 +239,8 @@ impl Validator<'_> {
         };
         let (mut trial, mut inputs, mut deferred) = (Trial::default(), Vec::new(), false);
         for tick in 0..TICKS {
-            let args = TickArgs { now_ms: BEGIN_MS + tick, seed: dice.word() };
-            let arrived = if deferred { Facts::new() } else { sampler.inputs(&old.resting(), dice) };
+            let args = TickArgs { now_ms: BEGIN_MS + tick, seed: rng.word() };
+            let arrived = if deferred { Facts::new() } else { sampler.inputs(&old.resting(), rng) };
             let ours = new.tick(&Input { arrived: after.import(before, &arrived), ..Input::empty(args) });
             guessed_after.extend(self.guesses());
             let input = Input { arrived, ..Input::empty(args) };

@@ -76,34 +76,34 @@ impl<'a> Sampler<'a> {
     }
 
     /// Chooses the values of the next trial.
-    pub fn choose_values(&mut self, dice: &mut Rng) {
-        self.range = dice.within(1, 4);
-        let least = i128::from(dice.percent(25));
+    pub fn choose_values(&mut self, rng: &mut Rng) {
+        self.range = rng.within(1, 4);
+        let least = i128::from(rng.percent(25));
         self.ints = (least..).take(self.range).collect();
         self.texts = ["a", "b", "", "ab"].into_iter().take(self.range).map(String::from).collect();
-        if dice.percent(50) {
+        if rng.percent(50) {
             let (ints, texts) = (Vec::from_iter(&self.constants.ints), Vec::from_iter(&self.constants.strs));
-            for _ in 0..dice.within(1, 3) {
-                let near = |dice: &mut Rng| dice.pick(&ints).saturating_add(*dice.pick(&[-1, 0, 0, 1]));
-                self.ints.extend((!ints.is_empty()).then(|| near(dice)));
-                self.texts.extend((!texts.is_empty()).then(|| dice.pick(&texts).to_string()));
+            for _ in 0..rng.within(1, 3) {
+                let near = |rng: &mut Rng| rng.pick(&ints).saturating_add(*rng.pick(&[-1, 0, 0, 1]));
+                self.ints.extend((!ints.is_empty()).then(|| near(rng)));
+                self.texts.extend((!texts.is_empty()).then(|| rng.pick(&texts).to_string()));
             }
         }
     }
 
     /// Rows for the role's tables and variables.
-    pub fn state(&self, dice: &mut Rng) -> Facts {
+    pub fn state(&self, rng: &mut Rng) -> Facts {
         let mut state = Facts::new();
         for rel in self.relations.keys().filter(|rel| self.protocol.relation(**rel).is_table()) {
-            if dice.percent(if self.focus.contains(rel) { 75 } else { 30 }) {
-                state.insert(*rel, self.rows(*rel, &BTreeSet::new(), dice));
+            if rng.percent(if self.focus.contains(rel) { 75 } else { 30 }) {
+                state.insert(*rel, self.rows(*rel, &BTreeSet::new(), rng));
             }
         }
         state
     }
 
     /// The inputs of a tick. They include derived events, and new rows of tables, as if other rules had derived them.
-    pub fn inputs(&self, state: &Facts, dice: &mut Rng) -> Facts {
+    pub fn inputs(&self, state: &Facts, rng: &mut Rng) -> Facts {
         let mut inputs = Facts::new();
         for rel in self.relations.keys() {
             let percent = match (self.focus.contains(rel), self.protocol.relation(*rel).is_table()) {
@@ -112,23 +112,23 @@ impl<'a> Sampler<'a> {
                 (false, false) => 8,
                 (false, true) => 0,
             };
-            if dice.percent(percent) {
-                inputs.insert(*rel, self.rows(*rel, state.get(rel).unwrap_or(&BTreeSet::new()), dice));
+            if rng.percent(percent) {
+                inputs.insert(*rel, self.rows(*rel, state.get(rel).unwrap_or(&BTreeSet::new()), rng));
             }
         }
         inputs
     }
 
     /// Some rows whose keys differ from each other, and from those of the `stored` rows.
-    fn rows(&self, rel: RelId, stored: &BTreeSet<Row>, dice: &mut Rng) -> BTreeSet<Row> {
+    fn rows(&self, rel: RelId, stored: &BTreeSet<Row>, rng: &mut Rng) -> BTreeSet<Row> {
         let columns = &self.relations[&rel];
         let relation = self.protocol.relation(rel);
         // A client sends one list of arguments with each `Req`.
         let is_request = matches!(relation.kind, RelationKind::Request(_));
         let key = if is_request { 1 } else { relation.key.unwrap_or(columns.len()) };
         let mut rows = BTreeSet::<Row>::new();
-        for _ in 0..dice.within(1, ROWS) {
-            let row = Vec::from_iter(columns.iter().map(|column| self.value(column, dice)));
+        for _ in 0..rng.within(1, ROWS) {
+            let row = Vec::from_iter(columns.iter().map(|column| self.value(column, rng)));
             if rows.iter().chain(stored).all(|other| other[..key] != row[..key]) {
                 rows.insert(row);
             }
@@ -136,28 +136,27 @@ impl<'a> Sampler<'a> {
         rows
     }
 
-    fn value(&self, schema: &Schema, dice: &mut Rng) -> Value {
-        let composed = |choice, dice: &mut Rng| compose(schema, choice, |part| self.value(part, dice));
+    fn value(&self, schema: &Schema, rng: &mut Rng) -> Value {
+        let composed = |choice, rng: &mut Rng| compose(schema, choice, |part| self.value(part, rng));
         match schema {
-            Schema::Bool => Value::Bool(dice.percent(50)),
+            Schema::Bool => Value::Bool(rng.percent(50)),
             Schema::Int { signed, bits } => {
-                let n = *dice.pick(&self.ints);
-                let n = if *signed && dice.percent(20) { n.saturating_neg() } else { n };
+                let n = *rng.pick(&self.ints);
+                let n = if *signed && rng.percent(20) { n.saturating_neg() } else { n };
                 Value::Int(if (Width { signed: *signed, bits: *bits }).holds(n) { n } else { 0 })
             }
-            Schema::Duration => Value::Duration(Duration::from_millis(dice.below(self.range) as u64)),
-            Schema::Str => Value::str(dice.pick(&self.texts).as_str()),
-            Schema::Bytes => Value::Bytes(Bytes::from(dice.pick(&self.texts).clone())),
-            Schema::Addr(role) => Value::Addr(
-                *role,
-                dice.below(self.layout.roles[usize::from(*role)].instances as usize) as u32,
-            ),
-            Schema::Id => made_up_id(dice.below(self.range)),
-            Schema::Req => Value::Req(Req { session: 1, number: dice.within(1, self.range) as u64 }),
-            Schema::Option(_) => composed(usize::from(dice.percent(70)), dice),
-            Schema::List(_) => composed(dice.below(3), dice),
-            Schema::Enum(_, variants) if !variants.is_empty() => composed(dice.below(variants.len()), dice),
-            _ => composed(0, dice),
+            Schema::Duration => Value::Duration(Duration::from_millis(rng.below(self.range) as u64)),
+            Schema::Str => Value::str(rng.pick(&self.texts).as_str()),
+            Schema::Bytes => Value::Bytes(Bytes::from(rng.pick(&self.texts).clone())),
+            Schema::Addr(role) => {
+                Value::Addr(*role, rng.below(self.layout.roles[usize::from(*role)].instances as usize) as u32)
+            }
+            Schema::Id => made_up_id(rng.below(self.range)),
+            Schema::Req => Value::Req(Req { session: 1, number: rng.within(1, self.range) as u64 }),
+            Schema::Option(_) => composed(usize::from(rng.percent(70)), rng),
+            Schema::List(_) => composed(rng.below(3), rng),
+            Schema::Enum(_, variants) if !variants.is_empty() => composed(rng.below(variants.len()), rng),
+            _ => composed(0, rng),
         }
     }
 }

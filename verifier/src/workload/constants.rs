@@ -51,8 +51,9 @@ impl Constants {
             // Skip the text of refusals and alarms. No rule compares with it, and as an argument it would look like an
             // error.
             let head = rule.head.relation().map(|rel| protocol.relation(rel).name.as_str());
-            let tells = matches!(rule.head, Head::Refuse { .. }) || matches!(head, Some("alarm" | "warning"));
-            for expr in if tells { query::body_exprs(&rule.body) } else { query::exprs(rule) } {
+            let is_message =
+                matches!(rule.head, Head::Refuse { .. }) || matches!(head, Some("alarm" | "warning"));
+            for expr in if is_message { query::body_exprs(&rule.body) } else { query::exprs(rule) } {
                 out.expr(expr);
             }
             out.patterns(&rule.body);

@@ -15,7 +15,7 @@ pub(crate) struct Enumeration<'a> {
     pub protocol: &'a Protocol,
     pub layout: &'a Layout,
     /// The number of low bits of a route that are ignored when choosing a partition.
-    pub parting: u32,
+    pub ignored_route_bits: u32,
     /// All kinds of request.
     pub requests: &'a [Request],
     /// The requests that the user named. If there are any, no others are generated.
@@ -116,7 +116,7 @@ impl Enumeration<'_> {
     fn elsewhere(&self, schema: &Schema) -> Value {
         let places = |value: &Value| {
             let route = value.route();
-            let by = u64::from(route >> self.parting);
+            let by = u64::from(route >> self.ignored_route_bits);
             let sizes = self.layout.roles.iter();
             Vec::from_iter(
                 sizes

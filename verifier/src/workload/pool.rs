@@ -62,11 +62,11 @@ impl Pool {
     }
 
     /// A random subset of the pool. The requests of one run share it, so that their arguments collide.
-    pub fn some(&self, dice: &mut Rng) -> Pool {
-        let (ints, strs) = (dice.within(3, 8), dice.within(2, 5));
+    pub fn some(&self, rng: &mut Rng) -> Pool {
+        let (ints, strs) = (rng.within(3, 8), rng.within(2, 5));
         Pool {
-            ints: few(&self.ints, ints, dice),
-            strs: few(&self.strs, strs, dice),
+            ints: few(&self.ints, ints, rng),
+            strs: few(&self.strs, strs, rng),
             bytes: self.bytes.clone(),
             shares_bytes: ints % 2 == 0,
             has_extremes: self.has_extremes,
@@ -76,67 +76,67 @@ impl Pool {
     }
 
     /// An even smaller subset: a few strings, and the smallest non-negative numbers.
-    pub fn narrow(&self, dice: &mut Rng) -> Pool {
-        let ints = self.ints.iter().copied().filter(|n| *n >= 0).take(dice.within(2, 4)).collect();
-        Pool { ints, strs: few(&self.strs, dice.within(2, 4), dice), shares_bytes: true, ..self.clone() }
+    pub fn narrow(&self, rng: &mut Rng) -> Pool {
+        let ints = self.ints.iter().copied().filter(|n| *n >= 0).take(rng.within(2, 4)).collect();
+        Pool { ints, strs: few(&self.strs, rng.within(2, 4), rng), shares_bytes: true, ..self.clone() }
     }
 
     /// Generates a value. Byte strings that are not shared contain `number`, the request's number, so that they are
     /// distinguishable. One in ten begins with `no`, for applications that refuse such values.
-    pub fn generate(&self, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
+    pub fn generate(&self, schema: &Schema, rng: &mut Rng, number: u32) -> Value {
         let composed =
-            |choice, dice: &mut Rng| compose(schema, choice, |part| self.generate(part, dice, number));
+            |choice, rng: &mut Rng| compose(schema, choice, |part| self.generate(part, rng, number));
         match schema {
-            Schema::Bool => Value::Bool(dice.percent(50)),
-            Schema::Int { signed, bits: bits @ ..=64 } if self.has_extremes && dice.percent(40) => {
+            Schema::Bool => Value::Bool(rng.percent(50)),
+            Schema::Int { signed, bits: bits @ ..=64 } if self.has_extremes && rng.percent(40) => {
                 let width = crate::eval::ty::Width { signed: *signed, bits: *bits };
-                Value::Int(*dice.pick(&[width.min(), width.max(), width.max(), width.max() / 2 + 1]))
+                Value::Int(*rng.pick(&[width.min(), width.max(), width.max(), width.max() / 2 + 1]))
             }
             Schema::Int { signed, bits } => {
                 let fit: Vec<i128> = self.ints.iter().copied().filter(|n| fits(*n, *signed, *bits)).collect();
-                let n = if fit.is_empty() { 1 } else { *dice.pick(&fit) };
+                let n = if fit.is_empty() { 1 } else { *rng.pick(&fit) };
                 // Sometimes negate the number: no constant hints at a missing check of the sign.
-                Value::Int(if *signed && n > 0 && dice.percent(15) { -n } else { n })
+                Value::Int(if *signed && n > 0 && rng.percent(15) { -n } else { n })
             }
-            Schema::Duration => Value::Duration(*dice.pick(&self.durations)),
-            Schema::Str => Value::Str(dice.pick(&self.strs).clone()),
-            Schema::Bytes => Value::Bytes(match dice.below(10) {
+            Schema::Duration => Value::Duration(*rng.pick(&self.durations)),
+            Schema::Str => Value::Str(rng.pick(&self.strs).clone()),
+            Schema::Bytes => Value::Bytes(match rng.below(10) {
                 0 => Bytes::from(format!("no-{number}")),
                 1..=3 if !self.bytes.is_empty() => {
-                    let mut known = dice.pick(&self.bytes).to_vec();
+                    let mut known = rng.pick(&self.bytes).to_vec();
                     // Use the constant both as it is and as a prefix.
-                    if dice.percent(50) {
+                    if rng.percent(50) {
                         known.extend(number.to_string().bytes());
                     }
                     Bytes::from(known)
                 }
-                2.. if self.shares_bytes => Bytes::copy_from_slice(dice.pick(&self.strs).as_bytes()),
+                2.. if self.shares_bytes => Bytes::copy_from_slice(rng.pick(&self.strs).as_bytes()),
                 _ => Bytes::from(format!("v{number}")),
             }),
-            Schema::Addr(role) => Value::Addr(*role, dice.below(self.instances(*role) as usize) as u32),
-            Schema::Id => made_up_id(dice.below(4)),
-            Schema::Req => Value::Req(Req { session: 1, number: dice.below(4) as u64 }),
-            Schema::Option(_) => composed(usize::from(!dice.percent(30)), dice),
+            Schema::Addr(role) => Value::Addr(*role, rng.below(self.instances(*role) as usize) as u32),
+            Schema::Id => made_up_id(rng.below(4)),
+            Schema::Req => Value::Req(Req { session: 1, number: rng.below(4) as u64 }),
+            Schema::Option(_) => composed(usize::from(!rng.percent(30)), rng),
             Schema::List(_) => {
-                let mut len = dice.below(3);
+                let mut len = rng.below(3);
                 // Rules may compare its length with a constant.
                 let longer = Vec::from_iter(self.ints.iter().filter(|n| (3..=LONGEST).contains(*n)));
-                if len == 2 && !longer.is_empty() && dice.percent(30) {
-                    len = **dice.pick(&longer) as usize;
+                if len == 2 && !longer.is_empty() && rng.percent(30) {
+                    len = **rng.pick(&longer) as usize;
                 }
-                composed(len, dice)
+                composed(len, rng)
             }
-            Schema::Enum(_, variants) if !variants.is_empty() => composed(dice.below(variants.len()), dice),
-            _ => composed(0, dice),
+            Schema::Enum(_, variants) if !variants.is_empty() => composed(rng.below(variants.len()), rng),
+            _ => composed(0, rng),
         }
     }
 
     /// At most `most` distinct values of a schema, for exhaustive searches. The result is deterministic.
     pub fn values(&self, schema: &Schema, most: usize) -> Vec<Value> {
-        let mut dice = Rng::new(most as u64);
+        let mut rng = Rng::new(most as u64);
         let mut out: Vec<Value> = Vec::new();
         for number in 0..8 * most as u32 {
-            let value = self.generate(schema, &mut dice, number);
+            let value = self.generate(schema, &mut rng, number);
             if out.len() < most && !out.contains(&value) {
                 out.push(value);
             }
@@ -201,10 +201,10 @@ fn once<X: Ord>(mut all: Vec<X>) -> Vec<X> {
 }
 
 /// Picks up to `n` items at random, without replacement.
-fn few<X: Clone>(all: &[X], n: usize, dice: &mut Rng) -> Vec<X> {
+fn few<X: Clone>(all: &[X], n: usize, rng: &mut Rng) -> Vec<X> {
     let mut rest: Vec<&X> = all.iter().collect();
     let take = n.min(rest.len());
-    (0..take).map(|_| rest.swap_remove(dice.below(rest.len())).clone()).collect()
+    (0..take).map(|_| rest.swap_remove(rng.below(rest.len())).clone()).collect()
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub struct Part {
     pub schema: Schema,
     /// Whether the value is an argument, rather than a part of the response.
     pub asked: bool,
-    way: Vec<Step>,
+    steps: Vec<Step>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,8 +83,8 @@ impl Request {
         let mut parts = Vec::new();
         for (i, (column, schema)) in args.iter().enumerate() {
             let text = format!("{name}({column})");
-            let way = vec![Step::Item(i)];
-            parts.push(Part { name: column.clone(), text, schema: schema.clone(), asked: true, way });
+            let steps = vec![Step::Item(i)];
+            parts.push(Part { name: column.clone(), text, schema: schema.clone(), asked: true, steps });
         }
         for (i, (column, schema)) in reply.iter().enumerate() {
             all_parts(column, column.clone(), schema, vec![Step::Item(i)], &mut parts);
@@ -120,12 +120,13 @@ impl Request {
     }
 }
 
-fn all_parts(name: &str, text: String, schema: &Schema, way: Vec<Step>, out: &mut Vec<Part>) {
-    let part = Part { name: name.to_string(), text: text.clone(), schema: schema.clone(), asked: false, way };
-    let way = part.way.clone();
+fn all_parts(name: &str, text: String, schema: &Schema, steps: Vec<Step>, out: &mut Vec<Part>) {
+    let part =
+        Part { name: name.to_string(), text: text.clone(), schema: schema.clone(), asked: false, steps };
+    let steps = part.steps.clone();
     out.push(part);
     let mut inside = |name: &str, text: String, schema: &Schema, step: Step| {
-        all_parts(name, text, schema, [&way[..], &[step]].concat(), out);
+        all_parts(name, text, schema, [&steps[..], &[step]].concat(), out);
     };
     match schema {
         Schema::Tuple(items) => {
@@ -155,9 +156,9 @@ fn all_parts(name: &str, text: String, schema: &Schema, way: Vec<Step>, out: &mu
     }
 }
 
-/// Visits all values that the path `way` leads to.
-fn follow(value: &mut Value, way: &[Step], visit: &mut dyn FnMut(&mut Value)) {
-    let Some((step, rest)) = way.split_first() else { return visit(value) };
+/// Visits all values that the path `steps` leads to.
+fn follow(value: &mut Value, steps: &[Step], visit: &mut dyn FnMut(&mut Value)) {
+    let Some((step, rest)) = steps.split_first() else { return visit(value) };
     match (step, value) {
         (Step::Inside, Value::Option(Some(item))) => follow(item, rest, visit),
         (Step::Element, Value::List(items)) => {
@@ -174,7 +175,7 @@ fn follow(value: &mut Value, way: &[Step], visit: &mut dyn FnMut(&mut Value)) {
 impl Part {
     /// This part's value in a request and its response. In a list, `item` is the index, modulo the length.
     fn value(&self, args: &[Value], reply: &[Value], item: u32) -> Option<Value> {
-        let (first, rest) = self.way.split_first()?;
+        let (first, rest) = self.steps.split_first()?;
         let Step::Item(column) = first else { return None };
         let mut at = if self.asked { args } else { reply }.get(*column)?;
         for step in rest {
@@ -199,12 +200,12 @@ impl Part {
             Step::Inside => 0,
             Step::Element => item,
         };
-        self.way.iter().map(number).collect()
+        self.steps.iter().map(number).collect()
     }
 
     /// The paths within an argument at which this part fits: the whole argument, or else every nested value of the same
     /// schema that is an id or has the same name.
-    fn ways_into(&self, name: &str, schema: &Schema) -> Vec<Vec<Step>> {
+    fn paths_into(&self, name: &str, schema: &Schema) -> Vec<Vec<Step>> {
         if self.schema == *schema {
             return vec![Vec::new()];
         }
@@ -213,12 +214,12 @@ impl Part {
         // Fields without a name have a number.
         let named = |part: &Part| part.name == self.name && !self.name.starts_with(char::is_numeric);
         inside.retain(|part| part.schema == self.schema && (self.schema == Schema::Id || named(part)));
-        inside.into_iter().map(|part| part.way).collect()
+        inside.into_iter().map(|part| part.steps).collect()
     }
 
     /// Whether this part fits anywhere in an argument.
     pub fn goes_into(&self, name: &str, schema: &Schema) -> bool {
-        !self.ways_into(name, schema).is_empty()
+        !self.paths_into(name, schema).is_empty()
     }
 
     /// Visits each position in an argument's value at which this part fits, with its index. `None` and an empty list
@@ -230,8 +231,8 @@ impl Part {
         mut visit: impl FnMut(u32, &mut Value),
     ) {
         let mut number = 0;
-        for way in self.ways_into(name, schema) {
-            follow(arg, &way, &mut |place| {
+        for steps in self.paths_into(name, schema) {
+            follow(arg, &steps, &mut |place| {
                 visit(number, place);
                 number += 1;
             });
@@ -353,9 +354,9 @@ impl Requests {
     }
 
     /// A generator for one run: it has a subset of the values, so that requests conflict, and a random mix of requests.
-    pub fn some(&self, dice: &mut Rng) -> Requests {
+    pub fn some(&self, rng: &mut Rng) -> Requests {
         let mut weights: Vec<usize> =
-            self.all.iter().map(|_| [0, 1, 1, 1, 2, 2, 4, 8][dice.below(8)]).collect();
+            self.all.iter().map(|_| [0, 1, 1, 1, 2, 2, 4, 8][rng.below(8)]).collect();
         // If a request is enabled, also enable the requests whose responses it needs.
         for (request, sources) in self.sources.iter().enumerate() {
             if weights[request] > 0 {
@@ -368,42 +369,42 @@ impl Requests {
         if weights.iter().all(|w| *w == 0) {
             weights.fill(1);
         }
-        Requests { pool: self.pool.some(dice), weights, ..self.clone() }
+        Requests { pool: self.pool.some(rng), weights, ..self.clone() }
     }
 
     /// Restricts all arguments of one name to between one and three values, which change slowly. Requests then agree in
     /// several arguments at once, as the successive steps of one order or lease do.
-    pub fn with_few_values(self, dice: &mut Rng) -> Requests {
-        Requests { subjects: Some(dice.word()), ..self }
+    pub fn with_few_values(self, rng: &mut Rng) -> Requests {
+        Requests { subjects: Some(rng.word()), ..self }
     }
 
-    fn argument(&self, name: &str, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
+    fn argument(&self, name: &str, schema: &Schema, rng: &mut Rng, number: u32) -> Value {
         match (self.subjects, schema) {
-            (Some(seed), Schema::Int { .. } | Schema::Str | Schema::Bytes) if dice.percent(90) => {
+            (Some(seed), Schema::Int { .. } | Schema::Str | Schema::Bytes) if rng.percent(90) => {
                 let mut named = Rng::part(seed, Value::str(name).route().into());
                 let (values, lasts) = (named.within(1, 3), *named.pick(&[20, u32::MAX]));
-                let which = u64::from(number / lasts) + dice.below(values) as u64;
+                let which = u64::from(number / lasts) + rng.below(values) as u64;
                 self.pool.generate(schema, &mut Rng::part(named.word(), which), which as u32)
             }
-            _ => self.pool.generate(schema, dice, number),
+            _ => self.pool.generate(schema, rng, number),
         }
     }
 
     /// A generator without the program's constants, and with so few values that any two arguments are often equal.
-    pub fn narrow(&self, dice: &mut Rng) -> Requests {
-        Requests { pool: self.pool.narrow(dice), constants: Arc::default(), ..self.clone() }
+    pub fn narrow(&self, rng: &mut Rng) -> Requests {
+        Requests { pool: self.pool.narrow(rng), constants: Arc::default(), ..self.clone() }
     }
 
-    /// If `wanted`, also draws the extremes of integer types, unless such a value could become the length of a `for`.
-    pub(crate) fn with_extremes(mut self, wanted: bool) -> Requests {
-        self.pool.has_extremes = wanted && self.constants.lengths.is_empty();
+    /// If `requested`, also generates the extremes of integer types, unless such a value could become the length of a `for`.
+    pub(crate) fn with_extremes(mut self, requested: bool) -> Requests {
+        self.pool.has_extremes = requested && self.constants.lengths.is_empty();
         self
     }
 
     /// A random number or string of the given schema that the program mentions.
-    pub fn constant(&self, schema: &Schema, dice: &mut Rng) -> Option<Value> {
+    pub fn constant(&self, schema: &Schema, rng: &mut Rng) -> Option<Value> {
         let all = self.constants_of(schema);
-        (!all.is_empty()).then(|| dice.pick(&all).clone())
+        (!all.is_empty()).then(|| rng.pick(&all).clone())
     }
 
     /// The integers that the program mentions.
@@ -425,13 +426,13 @@ impl Requests {
 
     /// A random pause between requests, in milliseconds: zero, or such that one of the program's time spans ends after
     /// one or two pauses.
-    pub fn pause(&self, dice: &mut Rng) -> u64 {
+    pub fn pause(&self, rng: &mut Rng) -> u64 {
         let spans = self.constants.spans();
-        if spans.is_empty() || dice.percent(35) {
+        if spans.is_empty() || rng.percent(35) {
             return 0;
         }
-        let span = *dice.pick(&spans);
-        *dice.pick(&Requests::pauses_for(span))
+        let span = *rng.pick(&spans);
+        *rng.pick(&Requests::pauses_for(span))
     }
 
     /// All non-zero values that [`Requests::pause`] can return.
@@ -459,8 +460,8 @@ impl Requests {
     ///
     /// # Panics
     /// If there are no requests.
-    pub fn generate(&self, dice: &mut Rng, number: u32) -> GeneratedRequest {
-        let mut at = dice.below(self.weights.iter().sum());
+    pub fn generate(&self, rng: &mut Rng, number: u32) -> GeneratedRequest {
+        let mut at = rng.below(self.weights.iter().sum());
         let chosen = self.weights.iter().position(|w| match at.checked_sub(*w) {
             Some(rest) => {
                 at = rest;
@@ -468,15 +469,15 @@ impl Requests {
             }
             None => true,
         });
-        self.one(chosen.expect("the number drawn is below the sum"), dice, number)
+        self.one(chosen.expect("the number drawn is below the sum"), rng, number)
     }
 
     /// Generates a request of the kind `request`. `number` is its position in the run.
-    pub fn one(&self, request: usize, dice: &mut Rng, number: u32) -> GeneratedRequest {
+    pub fn one(&self, request: usize, rng: &mut Rng, number: u32) -> GeneratedRequest {
         let mut args: Vec<Value> =
-            self.all[request].args.iter().map(|(name, s)| self.argument(name, s, dice, number)).collect();
+            self.all[request].args.iter().map(|(name, s)| self.argument(name, s, rng, number)).collect();
         self.shorten(request, &mut args);
-        GeneratedRequest { request, args, after: self.after(request, dice) }
+        GeneratedRequest { request, args, after: self.after(request, rng) }
     }
 
     /// Reduces arguments that bound a range. A limit such as `if seats <= 10_000` is a constant too, and a run with
@@ -491,24 +492,24 @@ impl Requests {
         }
     }
 
-    fn after(&self, request: usize, dice: &mut Rng) -> Option<After> {
+    fn after(&self, request: usize, rng: &mut Rng) -> Option<After> {
         let sources = &self.sources[request];
         let best = sources.iter().map(|(_, _, most)| *most).max()?;
-        if !dice.percent([0, if self.eager { 90 } else { 25 }, 80, 80, 90][best]) {
+        if !rng.percent([0, if self.eager { 90 } else { 25 }, 80, 80, 90][best]) {
             return None;
         }
         let most = sources.iter().map(|(_, sum, _)| *sum).max()?;
-        let any = dice.percent(15);
+        let any = rng.percent(15);
         let good: Vec<usize> =
             sources.iter().filter(|(_, sum, _)| any || *sum == most).map(|s| s.0).collect();
-        let from = *dice.pick(&good);
+        let from = *rng.pick(&good);
         let parts = &self.all[from].parts;
         let mut takes: Vec<(usize, usize)> = Vec::new();
         for (arg, (name, schema)) in self.all[request].args.iter().enumerate() {
             let fits = || parts.iter().map(|p| p.fits(name, schema));
             let fit = fits().max().unwrap_or(0);
             // Usually take all related arguments. Sometimes leave one unrelated, as a buggy client would.
-            if dice.percent([0, if best > 1 || self.eager { 80 } else { 40 }, 95, 95, 95][fit]) {
+            if rng.percent([0, if best > 1 || self.eager { 80 } else { 40 }, 95, 95, 95][fit]) {
                 let same = fits().enumerate().filter(|(_, f)| *f == fit).map(|(i, _)| i);
                 // Prefer parts of the response to earlier arguments. If there are several ids, each goes to its own
                 // argument.
@@ -523,20 +524,20 @@ impl Requests {
             }
         }
         let answered = takes.iter().any(|(_, part)| !parts[*part].asked);
-        let back = [0, 0, 0, 1, 2, 5][dice.below(6)];
+        let back = [0, 0, 0, 1, 2, 5][rng.below(6)];
         let mut after = answered.then(|| After {
             request: from,
             back,
-            item: dice.below(4) as u32,
+            item: rng.below(4) as u32,
             takes,
             also: Vec::new(),
         })?;
-        (0..self.all[request].args.len()).for_each(|arg| self.also(request, arg, &mut after, dice));
+        (0..self.all[request].args.len()).for_each(|arg| self.also(request, arg, &mut after, rng));
         Some(after)
     }
 
     /// If this response has no part specifically for an argument, usually fills the argument from another response.
-    fn also(&self, request: usize, arg: usize, after: &mut After, dice: &mut Rng) {
+    fn also(&self, request: usize, arg: usize, after: &mut After, rng: &mut Rng) {
         let (args, parts) = (&self.all[request].args, &self.all[after.request].parts);
         let (name, schema) = &args[arg];
         if parts.iter().any(|part| part.name == *name && part.is_meant_for(name, schema)) {
@@ -554,11 +555,11 @@ impl Requests {
         } else if after.takes.iter().filter(|take| Some(take.1) == own).count() == 1 {
             return;
         }
-        if meant.is_empty() || dice.percent(15) {
+        if meant.is_empty() || rng.percent(15) {
             return;
         }
-        let (from, part, _) = *dice.pick(&meant);
-        let back = u32::from(from == after.request && after.back == 0) + [0, 0, 0, 1][dice.below(4)];
+        let (from, part, _) = *rng.pick(&meant);
+        let back = u32::from(from == after.request && after.back == 0) + [0, 0, 0, 1][rng.below(4)];
         after.takes.retain(|take| take.0 != arg);
         after.also.push(After {
             request: from,
@@ -611,10 +612,10 @@ mod tests {
         let all = vec![Request::new("reserve", args.to_vec(), vec![])];
         let any = Requests::new(all, &Constants::default(), Arc::new(Layout::of(&[8])));
         let repeats = |requests: Requests, seed: u64| {
-            let mut dice = Rng::new(seed);
-            let drawn: Vec<GeneratedRequest> =
-                (0..10).map(|number| requests.generate(&mut dice, number)).collect();
-            drawn.windows(2).filter(|pair| pair[0] == pair[1]).count()
+            let mut rng = Rng::new(seed);
+            let generated: Vec<GeneratedRequest> =
+                (0..10).map(|number| requests.generate(&mut rng, number)).collect();
+            generated.windows(2).filter(|pair| pair[0] == pair[1]).count()
         };
         let few: usize =
             (0..100).map(|seed| repeats(any.clone().with_few_values(&mut Rng::new(seed)), seed)).sum();
@@ -641,12 +642,12 @@ mod tests {
         let named = |names: [&str; 2]| names.map(|name| (name.to_string(), Schema::Id)).to_vec();
         let pair = |name: &str| vec![(name.to_string(), Schema::Tuple(vec![Schema::Id; 2]))];
         let (two, one) = (vec![id(8), id(9)], vec![Value::tuple([id(8), id(9)])]);
-        for (given, wanted, values) in [
+        for (given, requested, values) in [
             (named(["a", "b"]), named(["a", "b"]), &two),
             (named(["a", "b"]), named(["x", "y"]), &two),
             (pair("p"), pair("q"), &one),
         ] {
-            let all = vec![Request::new("issue", vec![], given), Request::new("redeem", wanted, vec![])];
+            let all = vec![Request::new("issue", vec![], given), Request::new("redeem", requested, vec![])];
             let requests = Requests::new(all, &Constants::default(), Arc::new(Layout::of(&[1])));
             let together = |number: &u64| {
                 let mut ask = requests.one(1, &mut Rng::part(1, *number), 0);
@@ -672,14 +673,14 @@ mod tests {
         let pair = |job, token| Value::tuple([Value::Int(job), id(token)]);
         let asked = vec![Value::str("here")];
         let reply = vec![Value::List([pair(10, 1), pair(11, 2)].into())];
-        let (mut whole, mut drawn) = (0, 0);
+        let (mut whole, mut generated) = (0, 0);
         for number in 0..2000 {
             let mut ask = requests.generate(&mut Rng::part(1, number), number as u32);
             let Some(after) = &ask.after else { continue };
             if ask.request != 2 {
                 continue;
             }
-            drawn += 1;
+            generated += 1;
             // The token's type usually identifies `lease` as its source.
             if requests.all[after.request].name != "lease" {
                 continue;
@@ -700,6 +701,6 @@ mod tests {
                 [(asked.clone(), vec![Value::List([].into())])].into_iter()
             ));
         }
-        assert!(drawn > 300 && whole > drawn / 2, "{whole} of {drawn}");
+        assert!(generated > 300 && whole > generated / 2, "{whole} of {generated}");
     }
 }

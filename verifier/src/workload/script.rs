@@ -17,19 +17,19 @@ pub(crate) fn long_script(
     length: usize,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Vec<Call> {
     let (mut script, mut requests) = (Script::new(1, 60), requests.clone());
-    if dice.percent(25) {
-        requests = requests.some(dice);
+    if rng.percent(25) {
+        requests = requests.some(rng);
     } else {
-        requests = requests.narrow(dice);
+        requests = requests.narrow(rng);
         let columns: BTreeSet<&String> =
             requests.all.iter().flat_map(|r| &r.args).map(|(name, _)| name).collect();
-        script.fixed = columns.into_iter().filter(|_| dice.percent(35)).cloned().collect();
+        script.fixed = columns.into_iter().filter(|_| rng.percent(35)).cloned().collect();
         script.same = 0;
     }
-    (0..length).for_each(|_| script.ask(&requests, None, layout, roles, dice, |_, _| {}));
+    (0..length).for_each(|_| script.ask(&requests, None, layout, roles, rng, |_, _| {}));
     script.calls().remove(0)
 }
 
@@ -39,13 +39,13 @@ pub(crate) fn respelled_script(
     length: usize,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Vec<Call> {
-    let mut calls = long_script(requests, length, layout, roles, dice);
+    let mut calls = long_script(requests, length, layout, roles, rng);
     // Two spellings of the same string must occur together, so half of the scripts use a single alphabetic string.
-    let only = dice.percent(50).then_some("a");
+    let only = rng.percent(50).then_some("a");
     let mut respell = |part: &Value| match part {
-        Value::Str(text) => Some(Value::str(&respelled(only.unwrap_or(text), dice))),
+        Value::Str(text) => Some(Value::str(&respelled(only.unwrap_or(text), rng))),
         _ => None,
     };
     calls.iter_mut().flat_map(|call| &mut call.args).for_each(|arg| *arg = replaced(arg, &mut respell));
@@ -86,13 +86,13 @@ pub(crate) fn repeated_script(
     round: usize,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Rng,
+    rng: &mut Rng,
 ) -> Vec<Call> {
-    let some = if round == 0 { requests.narrow(dice) } else { requests.some(dice) };
+    let some = if round == 0 { requests.narrow(rng) } else { requests.some(rng) };
     let mut script = Script::new(1, 100);
-    script.ask(&some, Some(kind), layout, roles, dice, |_, _| {});
+    script.ask(&some, Some(kind), layout, roles, rng, |_, _| {});
     if let Between::Request(other) = between {
-        script.ask(&some, Some(*other), layout, roles, dice, |_, _| {});
+        script.ask(&some, Some(*other), layout, roles, rng, |_, _| {});
     }
     let calls = script.calls().remove(0);
     let mut other = calls[calls.len() - 1].clone();
@@ -139,28 +139,28 @@ impl Script {
         kind: Option<usize>,
         layout: &Layout,
         roles: &[usize],
-        dice: &mut Rng,
+        rng: &mut Rng,
         amend: impl FnOnce(&mut [Value], &mut Rng),
     ) {
         let (number, clients) = (self.clients.iter().map(Vec::len).sum::<usize>(), self.clients.len());
         let own = &mut self.clients[number % clients];
         let asked = match kind {
-            Some(request) => requests.one(request, dice, number as u32),
-            None => requests.generate(dice, number as u32),
+            Some(request) => requests.one(request, rng, number as u32),
+            None => requests.generate(rng, number as u32),
         };
         // Regenerate addresses: the value pool may have been built for other instance counts than this script.
-        let mut seated = |part: &Value| {
+        let mut readdressed = |part: &Value| {
             let Value::Addr(role, _) = *part else { return None };
             Some(Value::Addr(
                 role,
-                dice.below(layout.roles[usize::from(role)].instances.max(1) as usize) as u32,
+                rng.below(layout.roles[usize::from(role)].instances.max(1) as usize) as u32,
             ))
         };
-        let mut args = Vec::from_iter(asked.args.iter().map(|arg| replaced(arg, &mut seated)));
+        let mut args = Vec::from_iter(asked.args.iter().map(|arg| replaced(arg, &mut readdressed)));
         // Constants that the program mentions are likely to be special cases in it.
         for (arg, (_, schema)) in args.iter_mut().zip(&requests.all[asked.request].args) {
-            if dice.percent(30)
-                && let Some(constant) = requests.constant(schema, dice)
+            if rng.percent(30)
+                && let Some(constant) = requests.constant(schema, rng)
             {
                 *arg = constant;
             }
@@ -171,7 +171,7 @@ impl Script {
             // An enum variant selects an action, and repeating the same action reveals the least.
             let same = if matches!(column.1, Schema::Enum(..)) { 25 } else { self.same };
             match self.met.iter().rev().find(|(known, _)| known == column) {
-                Some((_, value)) if dice.percent(same) || self.fixed.contains(&column.0) => {
+                Some((_, value)) if rng.percent(same) || self.fixed.contains(&column.0) => {
                     *arg = value.clone()
                 }
                 _ => self.met.push((column.clone(), arg.clone())),
@@ -193,8 +193,8 @@ impl Script {
                 });
             }
         }
-        amend(&mut args, dice);
-        let at = dice.below(layout.roles[roles[asked.request]].instances.max(1) as usize) as u32;
+        amend(&mut args, rng);
+        let at = rng.below(layout.roles[roles[asked.request]].instances.max(1) as usize) as u32;
         let call = Call { request: requests.all[asked.request].name.clone(), at, args };
         own.push((asked, call));
     }

@@ -18,8 +18,8 @@ pub(crate) fn has_text(schema: &Schema) -> bool {
 }
 
 /// A text as it is, in the other case, or with a space before or after it.
-pub(crate) fn respelled(text: &str, dice: &mut Rng) -> String {
-    match dice.below(5) {
+pub(crate) fn respelled(text: &str, rng: &mut Rng) -> String {
+    match rng.below(5) {
         0 => format!(" {text}"),
         1 => format!("{text} "),
         2 if text.chars().any(char::is_lowercase) => text.to_uppercase(),

@@ -1,7 +1,7 @@
 //! Differences that the responses to short request lists do not show, each beside a correct variant.
 
 use anabranch_lang::ir::Protocol;
-use anabranch_verifier::equivalence::check::{
+use anabranch_verifier::equivalence::comparison::{
     Checked, Evidence, Judgement, Options, QUICK, of_files, of_sources,
 };
 use anabranch_verifier::eval::Items;
@@ -28,8 +28,8 @@ fn budget(budget: usize) -> Options {
 }
 
 /// Compares two program texts. `base` provides the Rust functions for both.
-fn compare(base: &str, derived: &str, wanted: &Options) -> Checked {
-    of_files(&protocol(base), &protocol(derived), &Items::of_file(base), wanted).expect("both can be run")
+fn compare(base: &str, derived: &str, options: &Options) -> Checked {
+    of_files(&protocol(base), &protocol(derived), &Items::of_file(base), options).expect("both can be run")
 }
 
 #[track_caller]
@@ -64,8 +64,8 @@ const AUDIT: &str = r#"protocol audit; role front; role back; role part of back;
     at part { on pass(..) {} }"#;
 
 /// The label is an uninterpreted function of an id, which `of_files` would refuse.
-fn against_audit(derived: &str, wanted: &Options) -> Checked {
-    of_sources(&protocol(AUDIT), &protocol(derived), &Items::default(), wanted).expect("both can be run")
+fn against_audit(derived: &str, options: &Options) -> Checked {
+    of_sources(&protocol(AUDIT), &protocol(derived), &Items::default(), options).expect("both can be run")
 }
 
 #[test]
@@ -74,8 +74,12 @@ fn a_durable_event_that_is_wrong_or_missing_is_a_difference() {
         let wrong = changed(AUDIT, "noted(l, k) <= note(l, k)", rule);
         let asks =
             vec![Call { request: "put".into(), at: 0, args: vec![anabranch_core::value::Value::Int(1)] }];
-        for wanted in [budget(20_000), Options { asks, ..budget(20_000) }] {
-            assert_verdict(&against_audit(&wrong, &wanted), Judgement::Different, "`audit` emits: noted(_, ");
+        for options in [budget(20_000), Options { asks, ..budget(20_000) }] {
+            assert_verdict(
+                &against_audit(&wrong, &options),
+                Judgement::Different,
+                "`audit` emits: noted(_, ",
+            );
         }
     }
 }

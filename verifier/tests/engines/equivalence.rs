@@ -1,10 +1,10 @@
 use anabranch_campaigns::pairs::ALL;
 use anabranch_core::value::Value;
-use anabranch_verifier::equivalence::check::Evidence;
+use anabranch_verifier::equivalence::comparison::Evidence;
 use anabranch_verifier::equivalence::sample::{Runs, sampled};
 use anabranch_verifier::equivalence::*;
+use anabranch_verifier::model::{Scope, System};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, System};
 
 /// Random runs, each matched by a search, find most of the differences that the exhaustive comparison finds, and no
 /// others.
@@ -58,8 +58,8 @@ fn a_stopped_search_does_not_match() {
 #[test]
 fn a_choice_tells_nothing_apart() {
     use anabranch_core::value::Value;
+    use anabranch_verifier::model::{Scope, System};
     use anabranch_verifier::workload::Call;
-    use anabranch_verifier::world::{Scope, System};
     let ask = || vec![Call { request: "set".into(), at: 0, args: vec![Value::Int(1)] }];
     let system = |idle: usize| {
         let roles: String = (0..idle).map(|i| format!("role idle{i}; ")).collect();
@@ -79,8 +79,8 @@ fn a_choice_tells_nothing_apart() {
 #[test]
 fn a_missing_retry_is_a_difference() {
     use anabranch_core::value::Value;
+    use anabranch_verifier::model::{Scope, System};
     use anabranch_verifier::workload::Call;
-    use anabranch_verifier::world::{Scope, System};
     let again = "store(r) @ p <~ again(r), peer(p);";
     let text = format!(
         "protocol p; role node; role peer; request put(k: u64) -> () at node;
@@ -95,9 +95,9 @@ fn a_missing_retry_is_a_difference() {
     let scope = Scope {
         clients: vec![vec![Call { request: "put".into(), at: 0, args: vec![Value::Int(1)] }]],
         crashes: 1,
-        frail: Some("peer".into()),
+        crashing_role: Some("peer".into()),
         limits: firings(1, 0),
-        anew: firings(0, 1),
+        limits_after_crash: firings(0, 1),
         ..Scope::default()
     };
     let compared = |derived: &str| {
@@ -115,8 +115,8 @@ fn a_missing_retry_is_a_difference() {
 #[test]
 fn calls_are_answered_alike_and_tell_their_arguments() {
     use anabranch_core::value::Value;
+    use anabranch_verifier::model::{Scope, System};
     use anabranch_verifier::workload::Call;
-    use anabranch_verifier::world::{Scope, System};
     let text = "protocol p; role shop; request buy(cents: u64) -> (n: u64) at shop;
         call charge(cents: u64 => tip: u64) -> (n: u64) at shop;
         at shop { table open(r: Req, cents: u64); open(r, c) <= buy(r, c); charge(c, 1) <~ buy(_, c);
@@ -150,7 +150,7 @@ fn calls_are_answered_alike_and_tell_their_arguments() {
 /// A response needs more timer firings than any small scope has, and the timer never stops.
 #[test]
 fn late_responses_are_compared_in_long_runs() {
-    use check::Judgement;
+    use comparison::Judgement;
     let text = "protocol p; role node; request get() -> (n: u64) at node, resend;
         at node { var beats(n: u64) = 0; timer beat every 50ms; beats(n + 1) <+ beat(), beats(n);
         table open(r: Req); open(r) <= get(r);
@@ -158,7 +158,7 @@ fn late_responses_are_compared_in_long_runs() {
     let compared = |from, to| against_changed(text, from, to, 100_000);
     // A later response is not a difference.
     let right = compared("n > 9", "n > 14");
-    assert!(right.judgement() != Judgement::Different && right.long > 0, "{right}");
+    assert!(right.judgement() != Judgement::Different && right.long_runs > 0, "{right}");
     for (from, to, says) in
         [("r, 7", "r, 8", "always answered:   7"), ("n > 9", "n == 9", "is never answered")]
     {
@@ -173,7 +173,7 @@ fn late_responses_are_compared_in_long_runs() {
 /// The difference needs six requests for one key in one order, which no random list has.
 #[test]
 fn lists_grow_while_they_lead_somewhere() {
-    use check::{Judgement, Options, of_sources};
+    use comparison::{Judgement, Options, of_sources};
     let step = |n: u32| {
         format!(
             "request step{n}(k: u64) -> () at node;
@@ -191,8 +191,8 @@ fn lists_grow_while_they_lead_somewhere() {
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     let compared = |answer: u32| {
-        let wanted = Options { budget: 200_000, ..Options::default() };
-        of_sources(&program(7), &program(answer), &Default::default(), &wanted).expect("two programs")
+        let options = Options { budget: 200_000, ..Options::default() };
+        of_sources(&program(7), &program(answer), &Default::default(), &options).expect("two programs")
     };
     let right = compared(7);
     assert!(right.judgement() == Judgement::Matched && right.longest >= 6, "{right}");
@@ -205,11 +205,11 @@ fn lists_grow_while_they_lead_somewhere() {
 }
 
 /// Compares a program with a copy in which `from` is replaced by `to`.
-fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> check::Checked {
+fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> comparison::Checked {
     assert!(text.contains(from), "{from}");
     let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
-    let wanted = check::Options { budget, ..Default::default() };
-    check::of_sources(&program(text), &program(&text.replace(from, to)), &Default::default(), &wanted)
+    let options = comparison::Options { budget, ..Default::default() };
+    comparison::of_sources(&program(text), &program(&text.replace(from, to)), &Default::default(), &options)
         .expect("two programs")
 }
 
@@ -226,10 +226,11 @@ fn a_timer_meets_the_request_of_a_single_client() {
         .map(|request| Call { request: request.into(), at: 0, args: Vec::new() })
         .to_vec();
     for asks in [asks, Vec::new()] {
-        let wanted = check::Options { budget: 50_000, clients: Some(1), asks, ..Default::default() };
+        let options = comparison::Options { budget: 50_000, clients: Some(1), asks, ..Default::default() };
         let (right, wrong) = (program(text), program(&text.replace(", !late(x)", "")));
-        let compared =
-            |derived| check::of_sources(&right, derived, &Default::default(), &wanted).expect("two programs");
+        let compared = |derived| {
+            comparison::of_sources(&right, derived, &Default::default(), &options).expect("two programs")
+        };
         assert!(compared(&right).different.is_none() && compared(&wrong).different.is_some());
     }
 }
@@ -241,7 +242,7 @@ fn a_long_list_is_cut_down_to_what_differs() {
         at node { table all(k: String, r: Req); all(k, r) <= add(r, k); reply add(r) <~ add(r, _);
         view size(k => count(r)) <= all(k, r); reply get(r, size[k].unwrap_or(0)) <~ get(r, k); }";
     let wrong = against_changed(text, "unwrap_or(0)", "unwrap_or(0) % 6", 200_000);
-    let talk = wrong.different.as_ref().map_or("", |found| &found.talk);
+    let talk = wrong.different.as_ref().map_or("", |found| &found.client_view);
     assert!(!matches!(wrong.evidence, Evidence::Sample(_)) && talk.matches(" asks ").count() == 7, "{wrong}");
 }
 
@@ -268,7 +269,7 @@ fn two_clients_meet_in_a_state_that_took_requests() {
         event wins(k, choose(r)) <= take(r, k), full(k); full(k) <- wins(k, _);
         reply take(r, true) <~ wins(_, r); reply take(r, false) <~ take(r, k), !wins(k, r); }";
     let wrong = against_changed(text, "choose(r)", "r", 100_000);
-    assert_eq!(wrong.judgement(), check::Judgement::Different, "{wrong}");
+    assert_eq!(wrong.judgement(), comparison::Judgement::Different, "{wrong}");
 }
 
 #[test]
@@ -277,7 +278,7 @@ fn a_timer_may_have_another_name() {
         at node { durable table held(n: u64); timer expire after 1s while held(_); held(_) <- expire();
         held(1) <+ lock(_); reply lock(r, true) <~ lock(r), held(_); reply lock(r, false) <~ lock(r), !held(_); }";
     let same = against_changed(text, "expire", "release", 50_000);
-    assert_eq!(same.judgement(), check::Judgement::Matched, "{same}");
+    assert_eq!(same.judgement(), comparison::Judgement::Matched, "{same}");
     // The original also loses the row if its timer fires.
     let wrong = against_changed(text, "durable ", "", 50_000);
     assert!(wrong.to_string().contains("(`--firings`): expire=0"), "{wrong}");
@@ -290,10 +291,10 @@ fn a_named_list_is_compared_at_rest_and_params_are_reported() {
         at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
     let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
     let call = |request: &str| Call { request: request.into(), at: 0, args: vec![Value::Int(0)] };
-    let wanted = check::Options { asks: vec![call("add"), call("has")], ..Default::default() };
+    let options = comparison::Options { asks: vec![call("add"), call("has")], ..Default::default() };
     let lossy = program(&text.replace("<= copy(k)", "<= copy(k), if k > 0"));
     let wrong =
-        check::of_sources(&program(text), &lossy, &Default::default(), &wanted).expect("two programs");
+        comparison::of_sources(&program(text), &lossy, &Default::default(), &options).expect("two programs");
     assert_eq!(wrong.evidence, Evidence::AtRest, "{wrong}");
     let wrong = against_changed(text, "<= copy(k)", "<= copy(k), if most > 1", 50_000);
     assert!(wrong.to_string().contains("reduced in both protocols: --param most=1\n"), "{wrong}");
@@ -309,7 +310,7 @@ fn the_second_of_two_writes_may_overtake_the_first() {
         at back { table kept(k: u64 => state: (u64, bool)); kept(k, max(s)) <+ copy(k, s), if Some(s) > kept[k];
         reply is(r, kept[k].is_some_and(|s| s.1)) <~ is(r, k); }";
     let wrong = against_changed(text, ", if Some(s) > kept[k]", "", 100_000);
-    assert_eq!(wrong.judgement(), check::Judgement::Different, "{wrong}");
+    assert_eq!(wrong.judgement(), comparison::Judgement::Different, "{wrong}");
 }
 
 #[test]
@@ -317,7 +318,7 @@ fn a_majority_is_tried_where_it_is_not_all() {
     let text = "protocol p; role front; role back; request least() -> (n: u64) at front;
         at front { reply least(r, back.majority() as u64) <~ least(r); }";
     let wrong = against_changed(text, "back.majority()", "back.len()", 100_000);
-    assert_eq!(wrong.judgement(), check::Judgement::Different, "{wrong}");
+    assert_eq!(wrong.judgement(), comparison::Judgement::Different, "{wrong}");
 }
 
 #[test]
@@ -325,7 +326,7 @@ fn long_lists_have_restarts() {
     let text = "protocol p; role node; request add(k: String) -> () at node; request many(k: String) -> (yes: bool) at node;
         at node { durable table all(k: String, r: Req); all(k, r) <= add(r, k); reply add(r) <~ add(r, _);
         view size(k => count(r)) <= all(k, r); reply many(r, size[k].unwrap_or(0) >= 4) <~ many(r, k); }";
-    let wrong = against_changed(text, "durable table", "table", check::QUICK);
+    let wrong = against_changed(text, "durable table", "table", comparison::QUICK);
     assert!(wrong.lockstep > 0 && wrong.to_string().contains("crashes and restarts"), "{wrong}");
 }
 
@@ -338,7 +339,7 @@ fn nondeterminism_is_no_difference_at_rest() {
         reply has(r, kv[k].is_some()) <~ has(r, k); }";
     for (text, from, to) in [(twice, "ask(r, 1)", "ask(r, 2)"), (forgets, "j != k", "j > k")] {
         let right = against_changed(text, from, to, 100_000);
-        assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
+        assert_eq!(right.judgement(), comparison::Judgement::Matched, "{right}");
     }
 }
 
@@ -348,8 +349,8 @@ fn a_long_row_of_choices_is_no_difference() {
     let text = "protocol p; role n; request go(k: u64) -> (x: u64) at n; at n { reply go(r, choose(x)) <~ go(r, _), for x in 0..5u64; }";
     let whole = "role n; request go(k: u64) -> (x: u64) at n;";
     let parts = "role n, partitioned; request go(k: u64) -> (x: u64) at n routed by k;";
-    let right = against_changed(text, whole, parts, check::Options::default().budget);
-    assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
+    let right = against_changed(text, whole, parts, comparison::Options::default().budget);
+    assert_eq!(right.judgement(), comparison::Judgement::Matched, "{right}");
 }
 
 /// The responding part may crash and lose the response, as the unsplit role may.
@@ -361,7 +362,7 @@ fn a_client_gives_up_on_another_role() {
         at o { durable var n(n: Max<u64>); n(1) <= m(_); reply has(r, n) <~ has(r), n(n); reply put(r) <~ m(r); }
         at part { reply put(r) <~ on_(r); }";
     let right = against_changed(text, "reply put(r) <~ m(r)", "on_(r) @ me <~ m(r)", 100_000);
-    assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
+    assert_eq!(right.judgement(), comparison::Judgement::Matched, "{right}");
 }
 
 #[test]
@@ -370,7 +371,7 @@ fn time_passes_between_requests() {
         at node { var until(t: u64) = 0; event won(choose(r)) <= take(r), until(t), if now_ms() >= t;
         until(now_ms() + term) <+ won(_); reply take(r, true) <~ won(r); reply take(r, false) <~ take(r), !won(r); }";
     let right = against_changed(text, "now_ms() >= t", "t <= now_ms()", 50_000);
-    assert!(right.judgement() == check::Judgement::Matched && right.pause > 400, "{right}");
+    assert!(right.judgement() == comparison::Judgement::Matched && right.pause > 400, "{right}");
     for (from, to) in
         [("now_ms() >= t", "t == 0"), ("now_ms() >= t", "now_ms() > t"), ("+ term", "+ term / 2 + 1")]
     {
@@ -382,7 +383,7 @@ fn time_passes_between_requests() {
 /// A single instance has no peer to send to. The state machine's `Sessions` has another name here.
 #[test]
 fn instances_that_talk_are_compared_with_several() {
-    use check::{Judgement, Options, of_sources};
+    use comparison::{Judgement, Options, of_sources};
     let program = |copied: &str| {
         let text = format!(
             "protocol p; use crate::Counted; role node; request add(n: u64) -> (copies: u64) at node;
@@ -397,8 +398,8 @@ fn instances_that_talk_are_compared_with_several() {
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     let compared = |copied: &str| {
-        let wanted = Options { budget: 100_000, ..Options::default() };
-        of_sources(&program("true"), &program(copied), &Default::default(), &wanted).expect("two programs")
+        let options = Options { budget: 100_000, ..Options::default() };
+        of_sources(&program("true"), &program(copied), &Default::default(), &options).expect("two programs")
     };
     let right = compared("true");
     assert!(right.judgement() == Judgement::Matched && right.sizes["node"].contains(&3), "{right}");
@@ -409,7 +410,7 @@ fn instances_that_talk_are_compared_with_several() {
 /// Generated values differ between protocols whose ticks have different facts. That is not a difference.
 #[test]
 fn chosen_and_generated_values_are_no_difference() {
-    use check::{Judgement, Options, of_sources};
+    use comparison::{Judgement, Options, of_sources};
     let compared = |base: &str, derived: &str| {
         let program = |answer: &str, first: &str| {
             let text = format!(
@@ -418,9 +419,9 @@ fn chosen_and_generated_values_are_no_difference() {
             );
             anabranch_lang::parse_str(&text).protocol.expect("a program")
         };
-        let wanted = Options { budget: 50_000, ..Options::default() };
+        let options = Options { budget: 50_000, ..Options::default() };
         let (base, derived) = (program(base, ""), program(derived, "message other() to node;"));
-        of_sources(&base, &derived, &Default::default(), &wanted).expect("two programs").judgement()
+        of_sources(&base, &derived, &Default::default(), &options).expect("two programs").judgement()
     };
     let chooses = r#"event card(r, choose(c)) <= draw(r, _), for c in 0..20u64; reply draw(r, format!("{c}")) <~ card(r, c)"#;
     let prints = r#"reply draw(r, format!("no. {:?}!", id)) <~ draw(r, _), let id = unique()"#;
@@ -433,7 +434,7 @@ fn chosen_and_generated_values_are_no_difference() {
 /// With each of these constants, all the default seeds put two requests of a tick in the same order.
 #[test]
 fn an_order_that_few_seeds_do_not_give_is_no_difference() {
-    use check::{Judgement, Options, of_sources};
+    use comparison::{Judgement, Options, of_sources};
     let program = |constant: u64| {
         let text = format!(
             "protocol p; role n; request q() -> (i: u64) at n;
@@ -442,16 +443,16 @@ fn an_order_that_few_seeds_do_not_give_is_no_difference() {
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     for constant in [4, 5, 10] {
-        let wanted = Options { budget: 20_000, ..Options::default() };
+        let options = Options { budget: 20_000, ..Options::default() };
         let compared =
-            of_sources(&program(constant), &program(0), &Default::default(), &wanted).expect("two programs");
+            of_sources(&program(constant), &program(0), &Default::default(), &options).expect("two programs");
         assert!(compared.judgement() == Judgement::Matched, "{compared}");
     }
 }
 
 #[test]
 fn constants_are_found_in_products_and_in_the_rust_around() {
-    use check::{Judgement, Options, of_sources};
+    use comparison::{Judgement, Options, of_sources};
     let items = anabranch_verifier::eval::Items::of_file(
         "const _: () = (); const LIMIT: u64 = 5000; const NEVER: bool = false; fn big(x: u64) -> bool { x > LIMIT }",
     );
@@ -462,9 +463,9 @@ fn constants_are_found_in_products_and_in_the_rust_around() {
         );
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
-    let wanted = Options { budget: 50_000, ..Options::default() };
+    let options = Options { budget: 50_000, ..Options::default() };
     let compared =
-        |base| of_sources(&program(base), &program("false"), &items, &wanted).expect("two programs");
+        |base| of_sources(&program(base), &program("false"), &items, &options).expect("two programs");
     assert_eq!(compared("big(x)").judgement(), Judgement::Different);
     assert_eq!(compared("x > 60 * 1000").judgement(), Judgement::Different);
     assert_eq!(compared("NEVER").judgement(), Judgement::Matched);
@@ -477,7 +478,10 @@ fn a_node_that_stops_in_any_run_is_a_difference() {
         at node { var beats(n: u64) = 0; timer beat every 50ms; beats(n + 1) <+ beat(), beats(n);
         table t(=> v: u64); t(1) <= beat(); t(1) <= beats(n), if n > 9; reply get(r) <~ get(r); }";
     let wrong = against_changed(text, "t(1) <= beats", "t(2) <= beats", 100_000);
-    assert!(wrong.judgement() == check::Judgement::Different && !wrong.derived_breaks.is_empty(), "{wrong}");
+    assert!(
+        wrong.judgement() == comparison::Judgement::Different && !wrong.derived_halt_errors.is_empty(),
+        "{wrong}"
+    );
 }
 
 #[test]

@@ -13,19 +13,19 @@ use anabranch_verifier::interp::Interp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-fn value(ty: &str, protocol: &Protocol, dice: &mut Rng) -> Value {
+fn value(ty: &str, protocol: &Protocol, rng: &mut Rng) -> Value {
     match ty {
-        "bool" => Value::Bool(dice.below(2) == 0),
-        "Req" => Value::Req(Req { session: 1, number: dice.below(1 << 40) }),
-        "Option < u64 >" => match dice.below(3) {
+        "bool" => Value::Bool(rng.below(2) == 0),
+        "Req" => Value::Req(Req { session: 1, number: rng.below(1 << 40) }),
+        "Option < u64 >" => match rng.below(3) {
             0 => Value::Option(None),
             n => Value::Option(Some(Box::new(Value::Int(i128::from(n))))),
         },
-        "Bytes" => Value::Bytes(anabranch_core::data::Bytes::copy_from_slice(&dice.below(3).to_le_bytes())),
-        "Id" => Value::Id(anabranch_core::id::Id { route: 0, node: 0, serial: dice.below(3) }),
+        "Bytes" => Value::Bytes(anabranch_core::data::Bytes::copy_from_slice(&rng.below(3).to_le_bytes())),
+        "Id" => Value::Id(anabranch_core::id::Id { route: 0, node: 0, serial: rng.below(3) }),
         _ => match protocol.roles.iter().position(|r| r.name == ty) {
-            Some(role) => Value::Addr(role as u16, dice.below(3) as u32),
-            None => Value::Int(i128::from(dice.below(4))),
+            Some(role) => Value::Addr(role as u16, rng.below(3) as u32),
+            None => Value::Int(i128::from(rng.below(4))),
         },
     }
 }
@@ -38,7 +38,7 @@ fn compare(text: &str, seeds: u64) {
     let defaults = closed.defaults();
     let role = RoleId(0);
     for seed in 0..seeds {
-        let mut dice = Rng(seed);
+        let mut rng = Rng(seed);
         let setup = Setup {
             ids: Ids::Hashed,
             ..Setup::first(
@@ -53,12 +53,12 @@ fn compare(text: &str, seeds: u64) {
         let mut waiting: BTreeSet<anabranch_verifier::engine::Waiting> = BTreeSet::new();
         let mut history = vec![];
         for tick in 0..12 {
-            let args = TickArgs { now_ms: 100 * tick, seed: dice.below(1 << 60) };
+            let args = TickArgs { now_ms: 100 * tick, seed: rng.below(1 << 60) };
             let mut input = Input::empty(args);
             if !deferred {
-                input.arrived = arrivals(&protocol, role, &mut dice);
+                input.arrived = arrivals(&protocol, role, &mut rng);
                 for w in &waiting {
-                    if dice.below(3) == 0 {
+                    if rng.below(3) == 0 {
                         input.fired.entry(w.timer).or_default().insert(w.row.clone());
                     }
                 }
@@ -87,7 +87,7 @@ fn compare(text: &str, seeds: u64) {
                 }
                 (a, b) => panic!("interpreter {a:?}\nexecutor {b:?}\n{}", context("one broke")),
             }
-            if dice.below(20) == 0 {
+            if rng.below(20) == 0 {
                 interp.crash();
                 exec.crash();
                 deferred = false;
@@ -102,16 +102,16 @@ fn exec_plan(protocol: &Protocol) -> String {
     anabranch_lang::plan::lower(protocol, RoleId(0)).to_string()
 }
 
-fn arrivals(protocol: &Protocol, role: RoleId, dice: &mut Rng) -> Facts {
+fn arrivals(protocol: &Protocol, role: RoleId, rng: &mut Rng) -> Facts {
     let mut facts = Facts::new();
     for (i, relation) in protocol.relations.iter().enumerate() {
         if relation.role != Some(role) {
             continue;
         }
         if matches!(relation.kind, RelationKind::Message | RelationKind::Request(_)) {
-            for _ in 0..dice.below(4) {
+            for _ in 0..rng.below(4) {
                 let row =
-                    relation.columns.iter().map(|c| value(&c.ty.0.to_string(), protocol, dice)).collect();
+                    relation.columns.iter().map(|c| value(&c.ty.0.to_string(), protocol, rng)).collect();
                 facts.entry(anabranch_lang::ir::RelId(i as u32)).or_default().insert(row);
             }
         }

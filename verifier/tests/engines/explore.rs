@@ -1,8 +1,8 @@
 use anabranch_core::value::Value;
 use anabranch_verifier::explore::search::search;
 use anabranch_verifier::explore::*;
+use anabranch_verifier::model::{Scope, System, World};
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::{Scope, System, World};
 use std::collections::BTreeSet;
 
 /// Two-phase commit as in the library, with numbers as payloads. Participants vote no for 0.
@@ -157,28 +157,28 @@ fn reductions_lose_nothing() {
 /// skipped.
 fn calls(system: &System, seed: u64) -> Vec<Call> {
     use anabranch_lang::ir::RelationKind;
-    let mut dice = anabranch_verifier::random::Rng::part(seed, 7);
+    let mut rng = anabranch_verifier::random::Rng::part(seed, 7);
     let mut calls = Vec::new();
     for _ in 0..2 {
         for relation in &system.protocol.relations {
             if !matches!(relation.kind, RelationKind::Request(_)) || calls.len() >= 3 {
                 continue;
             }
-            let value = |ty: &str, dice: &mut anabranch_verifier::random::Rng| {
+            let value = |ty: &str, rng: &mut anabranch_verifier::random::Rng| {
                 Some(match ty.replace(' ', "").as_str() {
-                    "u64" => Value::Int(dice.below(3) as i128),
-                    "bool" => Value::Bool(dice.percent(50)),
+                    "u64" => Value::Int(rng.below(3) as i128),
+                    "bool" => Value::Bool(rng.percent(50)),
                     "Option<u64>" => Value::Option(None),
                     "(u64,u64)" => Value::tuple([Value::Int(1), Value::Int(0)]),
-                    "node" => Value::Addr(0, dice.below(2) as u32),
+                    "node" => Value::Addr(0, rng.below(2) as u32),
                     "peer" => Value::Addr(1, 0),
                     _ => return None,
                 })
             };
             let args: Option<Vec<Value>> =
-                relation.columns[1..].iter().map(|c| value(&c.ty.0.to_string(), &mut dice)).collect();
+                relation.columns[1..].iter().map(|c| value(&c.ty.0.to_string(), &mut rng)).collect();
             if let Some(args) = args {
-                calls.push(Call { request: relation.name.clone(), at: dice.below(2) as u32, args });
+                calls.push(Call { request: relation.name.clone(), at: rng.below(2) as u32, args });
             }
         }
     }

@@ -27,9 +27,9 @@ fn properties_of(text: &str) -> Properties {
     Properties::new(protocol, leaves, Arc::new(Layout::of(&[2, 1])), BTreeMap::new())
 }
 
-fn seats() -> Vec<NodePosition> {
-    let seat = |role, instance| NodePosition { role, instance, partition: 0 };
-    vec![seat(0, 0), seat(0, 1), seat(1, 0)]
+fn positions() -> Vec<NodePosition> {
+    let position = |role, instance| NodePosition { role, instance, partition: 0 };
+    vec![position(0, 0), position(0, 1), position(1, 0)]
 }
 
 fn rel(p: &Properties, name: &str) -> RelId {
@@ -38,7 +38,7 @@ fn rel(p: &Properties, name: &str) -> RelId {
 
 fn names(states: &[Facts], p: &Properties) -> Vec<String> {
     let states: Vec<_> =
-        seats().into_iter().zip(states).map(|(seat, rows)| NodeState { seat, rows }).collect();
+        positions().into_iter().zip(states).map(|(position, rows)| NodeState { position, rows }).collect();
     p.check(&states).into_iter().map(|v| v.name).collect()
 }
 
@@ -64,7 +64,8 @@ fn a_violation_names_binding_rows_and_rules() {
     let (t, s) = (rel(&p, "t"), rel(&p, "s"));
     let a = Facts::from([(t, [vec![Value::Int(3), Value::Int(4)]].into())]);
     let b = Facts::from([(s, [vec![Value::Int(3)]].into())]);
-    let states = [NodeState { seat: seats()[1], rows: &a }, NodeState { seat: seats()[2], rows: &b }];
+    let states =
+        [NodeState { position: positions()[1], rows: &a }, NodeState { position: positions()[2], rows: &b }];
     let found = p.check(&states);
     assert_eq!(
         found[0].message,
@@ -144,17 +145,17 @@ fn a_monitor_agrees_with_looking_at_everything() {
     let rels = [rel(&p, "t"), rel(&p, "s")];
     let mut begun = 0;
     for seed in 0..40 {
-        let mut dice = Rng::new(seed);
+        let mut rng = Rng::new(seed);
         let mut states = vec![Facts::new(), Facts::new(), Facts::new()];
-        let mut monitor = Monitor::new(&p, seats());
+        let mut monitor = Monitor::new(&p, positions());
         monitor.states_are(states.iter().enumerate());
         let mut last = names(&states, &p);
         for _ in 0..30 {
-            let node = dice.below(3);
-            let int = |dice: &mut Rng| Value::Int(dice.below(3) as i128);
+            let node = rng.below(3);
+            let int = |rng: &mut Rng| Value::Int(rng.below(3) as i128);
             let (rel, row) = match node {
-                2 => (rels[1], vec![int(&mut dice)]),
-                _ => (rels[0], vec![int(&mut dice), int(&mut dice)]),
+                2 => (rels[1], vec![int(&mut rng)]),
+                _ => (rels[0], vec![int(&mut rng), int(&mut rng)]),
             };
             let rows = states[node].entry(rel).or_default();
             if !rows.remove(&row) {
@@ -187,11 +188,11 @@ fn states_of_one_moment_are_looked_at_together() {
     let names = |found: Vec<anabranch_verifier::property::Violation>| {
         found.into_iter().map(|v| v.name).filter(|n| n == "lonely").collect::<Vec<_>>()
     };
-    let mut monitor = Monitor::new(&p, seats());
+    let mut monitor = Monitor::new(&p, positions());
     assert!(names(monitor.states_are([(0, &t1), (1, &Facts::new()), (2, &s1)])).is_empty());
     assert!(names(monitor.states_are([(2, &s2), (0, &t2)])).is_empty(), "`s(2)` never was without `t(2, _)`");
     // Updating one node at a time does report a violation.
-    let mut monitor = Monitor::new(&p, seats());
+    let mut monitor = Monitor::new(&p, positions());
     monitor.tick(0, &t1);
     monitor.tick(1, &Facts::new());
     monitor.tick(2, &s1);

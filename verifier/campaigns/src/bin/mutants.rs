@@ -7,12 +7,12 @@
 //! detected nor justified, or is both.
 //!
 //! - `--list` only lists the mutants.
-//! - `--tell` prints what each comparison covered.
+//! - `--verbose` prints what each comparison covered.
 //! - `--right` compares the unmodified protocols, to check for false positives.
 //! - `--pair BASE SCALED` takes the protocols from two files instead.
 
 use anabranch_campaigns::mutants::{Scaled, justified};
-use anabranch_verifier::equivalence::check::{Judgement, Options, USUAL};
+use anabranch_verifier::equivalence::comparison::{Judgement, Options, USUAL};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -22,8 +22,8 @@ const USAGE: &str = "mutants [--from N] [--faults N] [--budget N] [--seed N] [--
 fn end_with_the_reader() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let said = panic.payload_as_str().unwrap_or_default();
-        if said.starts_with("failed printing to stdout") && said.contains("Broken pipe") {
+        let text = panic.payload_as_str().unwrap_or_default();
+        if text.starts_with("failed printing to stdout") && text.contains("Broken pipe") {
             // The status that shells report for SIGPIPE. Status 0 would mean that all mutants were detected.
             std::process::exit(141);
         }
@@ -34,13 +34,13 @@ fn end_with_the_reader() {
 fn main() -> ExitCode {
     end_with_the_reader();
     let (mut from, mut count) = (0u64, 100u64);
-    let mut wanted = Options { budget: USUAL, ..Options::default() };
-    let (mut tell, mut list, mut right) = (false, false, false);
+    let mut options = Options { budget: USUAL, ..Options::default() };
+    let (mut verbose, mut list, mut right) = (false, false, false);
     let mut pairs = Vec::new();
     let mut args = std::env::args().skip(1);
     while let Some(name) = args.next() {
         let flag = match name.as_str() {
-            "--tell" => Some(&mut tell),
+            "--tell" => Some(&mut verbose),
             "--list" => Some(&mut list),
             "--right" => Some(&mut right),
             _ => None,
@@ -67,8 +67,8 @@ fn main() -> ExitCode {
         match name.as_str() {
             "--from" => from = value,
             "--faults" => count = value,
-            "--budget" => wanted.budget = value as usize,
-            "--seed" => wanted.seed = value,
+            "--budget" => options.budget = value as usize,
+            "--seed" => options.seed = value,
             _ => {
                 eprintln!("{USAGE}");
                 return ExitCode::from(2);
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     }
     let all = if pairs.is_empty() { Scaled::checked_in() } else { pairs };
     if right {
-        return as_they_are(&all, &wanted);
+        return as_they_are(&all, &options);
     }
     let argued = justified();
     let places = Scaled::order(&all).into_iter().enumerate().skip(from as usize).take(count as usize);
@@ -93,10 +93,10 @@ fn main() -> ExitCode {
             continue;
         }
         let began = Instant::now();
-        let checked = scaled.compare(&mutant.protocol, &wanted);
+        let checked = scaled.compare(&mutant.protocol, &options);
         let seconds = began.elapsed().as_secs_f64();
         let different = checked.as_ref().is_ok_and(|c| c.judgement() == Judgement::Different);
-        let said = match (different, argued.contains_key(&mutant.what)) {
+        let text = match (different, argued.contains_key(&mutant.what)) {
             (true, false) => {
                 found += 1;
                 "found"
@@ -111,10 +111,10 @@ fn main() -> ExitCode {
                 "NOT FOUND"
             }
         };
-        println!("{number:3} {said:9} {seconds:5.1} s  {}", mutant.what);
+        println!("{number:3} {text:9} {seconds:5.1} s  {}", mutant.what);
         match checked {
             Err(what) => println!("    {what}"),
-            Ok(checked) if tell => println!("{checked}"),
+            Ok(checked) if verbose => println!("{checked}"),
             Ok(_) => {}
         }
     }
@@ -126,11 +126,11 @@ fn main() -> ExitCode {
 }
 
 /// Compares the unmodified protocols with their originals.
-fn as_they_are(all: &[Scaled], wanted: &Options) -> ExitCode {
+fn as_they_are(all: &[Scaled], options: &Options) -> ExitCode {
     let mut wrong = 0;
     for scaled in all {
         let began = Instant::now();
-        let checked = scaled.compare(&scaled.derived, wanted);
+        let checked = scaled.compare(&scaled.derived, options);
         let seconds = began.elapsed().as_secs_f64();
         match checked {
             Ok(checked) => {

@@ -261,7 +261,7 @@ fn places(words: &[&str]) -> Vec<Place> {
 ///
 /// Only the first role's node is mutated, since only that node is run. Sites are chosen at random, do not overlap, and
 /// are limited to `most` of each kind.
-pub fn inject(code: &str, most: usize, dice: &mut Rng) -> (String, Vec<&'static str>) {
+pub fn inject(code: &str, most: usize, rng: &mut Rng) -> (String, Vec<&'static str>) {
     let begin = code.find("pub struct __Role0").unwrap_or(code.len());
     let end = code[begin..].find("pub struct __Role1").map_or(code.len(), |n| begin + n);
     let spans = tokens(&code[begin..end]);
@@ -269,7 +269,7 @@ pub fn inject(code: &str, most: usize, dice: &mut Rng) -> (String, Vec<&'static 
     let mut open = places(&words);
     let mut taken: Vec<Place> = Vec::new();
     while !open.is_empty() {
-        let place = open.swap_remove(dice.below(open.len()));
+        let place = open.swap_remove(rng.below(open.len()));
         let apart = |other: &Place| place.end <= other.begin || other.end <= place.begin;
         if taken.iter().all(apart) && taken.iter().filter(|p| p.kind == place.kind).count() < most {
             taken.push(place);

@@ -60,7 +60,7 @@ pub fn program(
 
 /// A generator of steps.
 pub struct Echo {
-    dice: Rng,
+    rng: Rng,
     left: usize,
     now_ms: u64,
     number: u64,
@@ -75,8 +75,8 @@ const SEEN: usize = 400;
 
 impl Echo {
     /// Creates a generator of `steps` steps for the program's role.
-    pub fn new(descriptor: &dyn node::Protocol, program: &Program, dice: Rng, steps: usize) -> Echo {
-        let role = program.setup.seat.role;
+    pub fn new(descriptor: &dyn node::Protocol, program: &Program, rng: Rng, steps: usize) -> Echo {
+        let role = program.setup.position.role;
         let shapes = |columns: Vec<(&str, Schema)>| columns.into_iter().map(|c| c.1).collect::<Vec<_>>();
         let mut inputs = Vec::new();
         for m in descriptor.messages().into_iter().filter(|m| m.role == role) {
@@ -86,13 +86,13 @@ impl Echo {
             inputs.push((r.name.to_string(), true, shapes(r.args)));
         }
         let instances = program.setup.layout.roles.iter().map(|r| r.instances).collect();
-        Echo { dice, left: steps, now_ms: 1000, number: 0, inputs, instances, seen: VecDeque::new() }
+        Echo { rng, left: steps, now_ms: 1000, number: 0, inputs, instances, seen: VecDeque::new() }
     }
 
     /// Generates the next step, given the node's `last` outcome. Returns `None` after the last step.
     pub fn step(&mut self, protocol: &Protocol, last: Option<&Outcome>) -> Option<Step> {
         self.left = self.left.checked_sub(1)?;
-        self.now_ms += self.dice.below(400) as u64;
+        self.now_ms += self.rng.below(400) as u64;
         for row in last.iter().flat_map(|o| o.facts.values().flatten().chain(o.sent.keys().map(|s| &s.row))) {
             for value in row {
                 self.seen.push_back(value.clone());
@@ -103,13 +103,13 @@ impl Echo {
         }
         let mut arrived = Vec::new();
         if !self.inputs.is_empty() {
-            for _ in 0..[0, 1, 1, 2, 2, 3, 4, 8][self.dice.below(8)] {
-                let (name, request, shapes) = self.dice.pick(&self.inputs).clone();
+            for _ in 0..[0, 1, 1, 2, 2, 3, 4, 8][self.rng.below(8)] {
+                let (name, request, shapes) = self.rng.pick(&self.inputs).clone();
                 let mut row: Vec<Value> = Vec::new();
                 if request {
                     // A client never reuses a request id.
                     self.number += 1;
-                    let session = 1 + self.dice.below(2) as u64;
+                    let session = 1 + self.rng.below(2) as u64;
                     row.push(Value::Req(Req { session, number: self.number }));
                 }
                 row.extend(shapes.iter().map(|shape| self.value(shape, 3)));
@@ -118,46 +118,46 @@ impl Echo {
         }
         let mut fired = Vec::new();
         for waiting in last.iter().flat_map(|o| &o.waiting) {
-            if self.dice.percent(30) {
+            if self.rng.percent(30) {
                 fired.push((protocol.relation(waiting.timer).name.clone(), waiting.row.clone()));
             }
         }
-        let crash = self.dice.percent(5).then(|| self.dice.within(1, 3));
-        Some(Step { arrived, fired, now_ms: self.now_ms, seed: self.dice.word(), crash })
+        let crash = self.rng.percent(5).then(|| self.rng.within(1, 3));
+        Some(Step { arrived, fired, now_ms: self.now_ms, seed: self.rng.word(), crash })
     }
 
     fn value(&mut self, shape: &Schema, depth: usize) -> Value {
-        if self.dice.percent(70) {
+        if self.rng.percent(70) {
             let fits: Vec<&Value> = (self.seen.iter())
                 .filter(|v| !matches!(v, Value::Unit) && shape.encode(v, &mut Vec::new()).is_ok())
                 .collect();
             if !fits.is_empty() {
-                return (*self.dice.pick(&fits)).clone();
+                return (*self.rng.pick(&fits)).clone();
             }
         }
         let less = depth.saturating_sub(1);
         match shape {
-            Schema::Bool => Value::Bool(self.dice.percent(50)),
-            Schema::Int { .. } => Value::Int(self.dice.below(5) as i128),
-            Schema::Duration => Value::Duration(Duration::from_micros(self.dice.below(5) as u64 * 500)),
-            Schema::Str => Value::str(["a", "b", "key"][self.dice.below(3)]),
-            Schema::Bytes => Value::Bytes(Bytes::from_static([&b"no"[..], b"yes", b""][self.dice.below(3)])),
+            Schema::Bool => Value::Bool(self.rng.percent(50)),
+            Schema::Int { .. } => Value::Int(self.rng.below(5) as i128),
+            Schema::Duration => Value::Duration(Duration::from_micros(self.rng.below(5) as u64 * 500)),
+            Schema::Str => Value::str(["a", "b", "key"][self.rng.below(3)]),
+            Schema::Bytes => Value::Bytes(Bytes::from_static([&b"no"[..], b"yes", b""][self.rng.below(3)])),
             Schema::Addr(role) => {
                 let n = self.instances[usize::from(*role)];
-                Value::Addr(*role, self.dice.below(n as usize) as u32)
+                Value::Addr(*role, self.rng.below(n as usize) as u32)
             }
-            Schema::Id => Value::Id(Id { route: 1, node: 9, serial: self.dice.below(3) as u64 }),
-            Schema::Req => Value::Req(Req { session: 1, number: self.dice.below(4) as u64 }),
+            Schema::Id => Value::Id(Id { route: 1, node: 9, serial: self.rng.below(3) as u64 }),
+            Schema::Req => Value::Req(Req { session: 1, number: self.rng.below(4) as u64 }),
             Schema::Unit | Schema::Tuple(_) => self.composed(shape, |_| 0, depth),
-            Schema::Option(_) => self.composed(shape, |dice| usize::from(dice.percent(65)), depth),
-            Schema::List(_) => self.composed(shape, |dice| if depth == 0 { 0 } else { dice.below(3) }, less),
+            Schema::Option(_) => self.composed(shape, |rng| usize::from(rng.percent(65)), depth),
+            Schema::List(_) => self.composed(shape, |rng| if depth == 0 { 0 } else { rng.below(3) }, less),
             Schema::Struct(..) => self.composed(shape, |_| 0, less),
-            Schema::Enum(_, variants) => self.composed(shape, |dice| dice.below(variants.len()), less),
+            Schema::Enum(_, variants) => self.composed(shape, |rng| rng.below(variants.len()), less),
         }
     }
 
     fn composed(&mut self, shape: &Schema, choose: impl FnOnce(&mut Rng) -> usize, depth: usize) -> Value {
-        let choice = choose(&mut self.dice);
+        let choice = choose(&mut self.rng);
         compose(shape, choice, |part| self.value(part, depth))
     }
 }

@@ -102,60 +102,60 @@ faults! {
 
 impl Fault {
     /// Injects the bug at a random site in `plan`. Returns false if the plan has no suitable site.
-    pub fn inject(self, plan: &mut RolePlan, dice: &mut Rng) -> bool {
+    pub fn inject(self, plan: &mut RolePlan, rng: &mut Rng) -> bool {
         let p = plan;
         match self {
-            Fault::DroppedDelta => one(deltas(p), dice, |d| drop_one(d, &|_| true)),
-            Fault::FlippedSign => one(deltas(p), dice, |d| with(d.first_mut(), |d| d.negated = !d.negated)),
+            Fault::DroppedDelta => one(deltas(p), rng, |d| drop_one(d, &|_| true)),
+            Fault::FlippedSign => one(deltas(p), rng, |d| with(d.first_mut(), |d| d.negated = !d.negated)),
             Fault::StartNotExcluded => {
-                accesses(p, dice, |_, a| std::mem::replace(&mut a.exclude_start, false))
+                accesses(p, rng, |_, a| std::mem::replace(&mut a.exclude_start, false))
             }
-            Fault::StartExcluded => accesses(p, dice, |start, a| {
+            Fault::StartExcluded => accesses(p, rng, |start, a| {
                 start == Some(a.rel) && !std::mem::replace(&mut a.exclude_start, true)
             }),
             Fault::OldReadsNow => {
-                accesses(p, dice, |_, a| from_to(&mut a.version, Version::Old, Version::Now))
+                accesses(p, rng, |_, a| from_to(&mut a.version, Version::Old, Version::Now))
             }
             Fault::NewReadsNow => {
-                accesses(p, dice, |_, a| from_to(&mut a.version, Version::New, Version::Now))
+                accesses(p, rng, |_, a| from_to(&mut a.version, Version::New, Version::Now))
             }
-            Fault::OldNotTracked => relations(p, dice, |r| std::mem::replace(&mut r.track.old, false)),
-            Fault::NewNotTracked => relations(p, dice, |r| std::mem::replace(&mut r.track.new, false)),
-            Fault::TimerNotTracked => relations(p, dice, |r| std::mem::replace(&mut r.track.timer, false)),
-            Fault::NewStartsFromAll => pipelines(p, dice, |x| match &mut x.start {
+            Fault::OldNotTracked => relations(p, rng, |r| std::mem::replace(&mut r.track.old, false)),
+            Fault::NewNotTracked => relations(p, rng, |r| std::mem::replace(&mut r.track.new, false)),
+            Fault::TimerNotTracked => relations(p, rng, |r| std::mem::replace(&mut r.track.timer, false)),
+            Fault::NewStartsFromAll => pipelines(p, rng, |x| match &mut x.start {
                 Start::Rows { source, .. } => from_to(source, Source::New, Source::All),
                 Start::Unit => false,
             }),
-            Fault::DroppedIf => ops(p, dice, |ops| drop_one(ops, &|op| matches!(op, Op::If(_)))),
-            Fault::DroppedAbsent => ops(p, dice, |ops| drop_one(ops, &|op| matches!(op, Op::Absent(_)))),
-            Fault::WrongJoinSide => pipelines(p, dice, wrong_join_side),
-            Fault::SameNotCompared => columns(p, dice, |c| matches!(c, Col::Same(_))),
+            Fault::DroppedIf => ops(p, rng, |ops| drop_one(ops, &|op| matches!(op, Op::If(_)))),
+            Fault::DroppedAbsent => ops(p, rng, |ops| drop_one(ops, &|op| matches!(op, Op::Absent(_)))),
+            Fault::WrongJoinSide => pipelines(p, rng, wrong_join_side),
+            Fault::SameNotCompared => columns(p, rng, |c| matches!(c, Col::Same(_))),
             Fault::PatternNotMatched => {
-                columns(p, dice, |c| matches!(c, Col::Match(_, vars) if vars.is_empty()))
+                columns(p, rng, |c| matches!(c, Col::Match(_, vars) if vars.is_empty()))
             }
-            Fault::OnceTooEarly => accesses(p, dice, |_, a| {
+            Fault::OnceTooEarly => accesses(p, rng, |_, a| {
                 !a.unique
                     && a.cols.iter().any(|c| matches!(c, Col::Bind(_)))
                     && !std::mem::replace(&mut a.once, true)
             }),
-            Fault::DedupDropped => relations(p, dice, |r| {
+            Fault::DedupDropped => relations(p, rng, |r| {
                 r.dedup != Dedup::Never && {
                     r.dedup = Dedup::Never;
                     true
                 }
             }),
-            Fault::WatcherDropped => relations(p, dice, |r| take(&mut r.watchers)),
-            Fault::DirtyDropped => relations(p, dice, |r| take(&mut r.dirties)),
-            Fault::UnitDropped => drop_any(&mut p.units, dice, &|_| true),
+            Fault::WatcherDropped => relations(p, rng, |r| take(&mut r.watchers)),
+            Fault::DirtyDropped => relations(p, rng, |r| take(&mut r.dirties)),
+            Fault::UnitDropped => drop_any(&mut p.units, rng, &|_| true),
             Fault::UnitsReversed => {
                 p.units.reverse();
                 p.units.len() > 1
             }
-            Fault::StandingDropped => drop_any(&mut p.steps, dice, &|s| matches!(s, Step::Stand(_))),
-            Fault::ReleaseDropped => drop_any(&mut p.steps, dice, &|s| matches!(s, Step::Release(_))),
+            Fault::StandingDropped => drop_any(&mut p.steps, rng, &|s| matches!(s, Step::Stand(_))),
+            Fault::ReleaseDropped => drop_any(&mut p.steps, rng, &|s| matches!(s, Step::Release(_))),
             Fault::StepsSwapped => {
                 p.steps.len() > 1 && {
-                    let i = dice.below(p.steps.len() - 1);
+                    let i = rng.below(p.steps.len() - 1);
                     p.steps.swap(i, i + 1);
                     true
                 }
@@ -165,44 +165,44 @@ impl Fault {
                     Step::Fixpoint(f) if !f.deltas.is_empty() => Some(&mut f.deltas),
                     _ => None,
                 });
-                one(all.collect(), dice, |d| drop_one(d, &|_| true))
+                one(all.collect(), rng, |d| drop_one(d, &|_| true))
             }
-            Fault::MinForMax => functions(p, dice, |f| match f.function {
+            Fault::MinForMax => functions(p, rng, |f| match f.function {
                 AggregateFn::Max => set(&mut f.function, AggregateFn::Min),
                 AggregateFn::MaxBy => set(&mut f.function, AggregateFn::MinBy),
                 _ => false,
             }),
-            Fault::DistinctForgotten => functions(p, dice, |f| {
+            Fault::DistinctForgotten => functions(p, rng, |f| {
                 from_to(&mut f.function, AggregateFn::CountDistinct, AggregateFn::Count)
             }),
-            Fault::AggregateRetractionMissed => one(deltas(p), dice, |d| {
+            Fault::AggregateRetractionMissed => one(deltas(p), rng, |d| {
                 let contributes = |p: &&mut Pipeline| {
                     p.negated && p.tails.iter().any(|t| matches!(t.emit, Emit::Contribute { .. }))
                 };
                 with(d.iter_mut().find(contributes), |p| p.negated = false)
             }),
-            Fault::DeleteDropped => tails(p, dice, |e| matches!(e, Emit::Delete { .. })),
-            Fault::NextDropped => tails(p, dice, |e| matches!(e, Emit::Next { .. })),
-            Fault::SendDropped => tails(p, dice, |e| matches!(e, Emit::Send { .. })),
-            Fault::InitDropped => drop_any(&mut p.init, dice, &|_| true),
-            Fault::DurableForgotten => relations(p, dice, |r| std::mem::replace(&mut r.durable, false)),
-            Fault::VolatileKept => relations(p, dice, |r| {
+            Fault::DeleteDropped => tails(p, rng, |e| matches!(e, Emit::Delete { .. })),
+            Fault::NextDropped => tails(p, rng, |e| matches!(e, Emit::Next { .. })),
+            Fault::SendDropped => tails(p, rng, |e| matches!(e, Emit::Send { .. })),
+            Fault::InitDropped => drop_any(&mut p.init, rng, &|_| true),
+            Fault::DurableForgotten => relations(p, rng, |r| std::mem::replace(&mut r.durable, false)),
+            Fault::VolatileKept => relations(p, rng, |r| {
                 matches!(r.class, Class::Table | Class::Var(_)) && !std::mem::replace(&mut r.durable, true)
             }),
-            Fault::KeyForgotten => relations(p, dice, |r| {
+            Fault::KeyForgotten => relations(p, rng, |r| {
                 let plain = r.columns.iter().all(|c| c.lattice.is_none());
                 matches!(r.class, Class::Table) && plain && r.key.take().is_some()
             }),
             Fault::LatticeForgotten => {
-                relations(p, dice, |r| r.columns.iter_mut().filter_map(|c| c.lattice.take()).count() > 0)
+                relations(p, rng, |r| r.columns.iter_mut().filter_map(|c| c.lattice.take()).count() > 0)
             }
-            Fault::LatticeUpsideDown => relations(p, dice, |r| {
+            Fault::LatticeUpsideDown => relations(p, rng, |r| {
                 use anabranch_lang::ir::Lattice::*;
                 let flip =
                     |c: &mut Column| with(c.lattice.as_mut(), |l| *l = if *l == Max { Min } else { Max });
                 r.columns.iter_mut().filter_map(|c| flip(c).then_some(())).count() > 0
             }),
-            Fault::MissingDropped => one(deltas(p), dice, |d| {
+            Fault::MissingDropped => one(deltas(p), rng, |d| {
                 drop_one(d, &|p| {
                     p.tails
                         .iter()
@@ -211,7 +211,7 @@ impl Fault {
                         .any(|op| matches!(op, Op::Let(_, PExpr::Missing(_))))
                 })
             }),
-            Fault::KeyNotChecked => relations(p, dice, |r| r.checked_key.take().is_some()),
+            Fault::KeyNotChecked => relations(p, rng, |r| r.checked_key.take().is_some()),
         }
     }
 }
@@ -237,20 +237,20 @@ fn drop_one<X>(items: &mut Vec<X>, which: &dyn Fn(&X) -> bool) -> bool {
     with(items.iter().position(which), |i| drop(items.remove(i)))
 }
 
-fn drop_any<X>(items: &mut Vec<X>, dice: &mut Rng, which: &dyn Fn(&X) -> bool) -> bool {
+fn drop_any<X>(items: &mut Vec<X>, rng: &mut Rng, which: &dyn Fn(&X) -> bool) -> bool {
     let places: Vec<usize> = (0..items.len()).filter(|i| which(&items[*i])).collect();
     !places.is_empty() && {
-        items.remove(*dice.pick(&places));
+        items.remove(*rng.pick(&places));
         true
     }
 }
 
 /// Applies `change` to the first site that accepts it, starting at a random site.
-fn one<X>(mut places: Vec<X>, dice: &mut Rng, mut change: impl FnMut(&mut X) -> bool) -> bool {
+fn one<X>(mut places: Vec<X>, rng: &mut Rng, mut change: impl FnMut(&mut X) -> bool) -> bool {
     if places.is_empty() {
         return false;
     }
-    let first = dice.below(places.len());
+    let first = rng.below(places.len());
     places.rotate_left(first);
     places.iter_mut().any(&mut change)
 }
@@ -276,21 +276,21 @@ fn all_pipelines(plan: &mut RolePlan) -> Vec<&mut Pipeline> {
     all
 }
 
-fn pipelines(plan: &mut RolePlan, dice: &mut Rng, mut change: impl FnMut(&mut Pipeline) -> bool) -> bool {
-    one(all_pipelines(plan), dice, |p| change(p))
+fn pipelines(plan: &mut RolePlan, rng: &mut Rng, mut change: impl FnMut(&mut Pipeline) -> bool) -> bool {
+    one(all_pipelines(plan), rng, |p| change(p))
 }
 
-fn ops(plan: &mut RolePlan, dice: &mut Rng, mut change: impl FnMut(&mut Vec<Op>) -> bool) -> bool {
-    pipelines(plan, dice, |p| change(&mut p.ops) || p.tails.iter_mut().any(|t| change(&mut t.ops)))
+fn ops(plan: &mut RolePlan, rng: &mut Rng, mut change: impl FnMut(&mut Vec<Op>) -> bool) -> bool {
+    pipelines(plan, rng, |p| change(&mut p.ops) || p.tails.iter_mut().any(|t| change(&mut t.ops)))
 }
 
 /// Mutates one access. `change` also gets the relation whose changed row starts the pipeline, if any.
 fn accesses(
     plan: &mut RolePlan,
-    dice: &mut Rng,
+    rng: &mut Rng,
     mut change: impl FnMut(Option<RelIx>, &mut Access) -> bool,
 ) -> bool {
-    pipelines(plan, dice, |p| {
+    pipelines(plan, rng, |p| {
         let start = match &p.start {
             Start::Rows { rel, source: Source::Change, .. } => Some(*rel),
             _ => None,
@@ -302,8 +302,8 @@ fn accesses(
     })
 }
 
-fn columns(plan: &mut RolePlan, dice: &mut Rng, which: impl Fn(&Col) -> bool) -> bool {
-    pipelines(plan, dice, |p| {
+fn columns(plan: &mut RolePlan, rng: &mut Rng, which: impl Fn(&Col) -> bool) -> bool {
+    pipelines(plan, rng, |p| {
         let start = match &mut p.start {
             Start::Rows { cols, .. } => cols.as_mut_slice(),
             Start::Unit => &mut [],
@@ -318,16 +318,16 @@ fn columns(plan: &mut RolePlan, dice: &mut Rng, which: impl Fn(&Col) -> bool) ->
     })
 }
 
-fn relations(plan: &mut RolePlan, dice: &mut Rng, mut change: impl FnMut(&mut Relation) -> bool) -> bool {
-    one(plan.relations.iter_mut().collect(), dice, |r| change(r))
+fn relations(plan: &mut RolePlan, rng: &mut Rng, mut change: impl FnMut(&mut Relation) -> bool) -> bool {
+    one(plan.relations.iter_mut().collect(), rng, |r| change(r))
 }
 
 fn functions(
     plan: &mut RolePlan,
-    dice: &mut Rng,
+    rng: &mut Rng,
     mut change: impl FnMut(&mut AggregateColumn) -> bool,
 ) -> bool {
-    relations(plan, dice, |r| {
+    relations(plan, rng, |r| {
         let spec = match &mut r.class {
             Class::Event { aggregate: Some(spec) } => spec,
             Class::View { kind: ViewKind::Aggregate(spec), .. } => spec,
@@ -337,8 +337,8 @@ fn functions(
     })
 }
 
-fn tails(plan: &mut RolePlan, dice: &mut Rng, which: impl Fn(&Emit) -> bool) -> bool {
-    pipelines(plan, dice, |p| drop_one(&mut p.tails, &|t| which(&t.emit)))
+fn tails(plan: &mut RolePlan, rng: &mut Rng, which: impl Fn(&Emit) -> bool) -> bool {
+    pipelines(plan, rng, |p| drop_one(&mut p.tails, &|t| which(&t.emit)))
 }
 
 /// Makes a probe use the wrong variable: another one of the same type that the pipeline's start binds.

@@ -154,7 +154,7 @@ fn one(options: &Options, seed: u64, maker: Option<&Maker<'_>>, report: &mut Rep
     };
     let protocol = program.protocol.clone();
     let mut watcher = Watcher::new(&protocol);
-    let inputs = Inputs::Drawn(Rng::part(seed, 2), options.steps);
+    let inputs = Inputs::Random(Rng::part(seed, 2), options.steps);
     let other = maker.map(|maker| maker as &dyn Fn(&Program) -> Box<dyn Engine>);
     let ran = caught(|| {
         run(&program, inputs, other, &mut |interp, outcome, resting| {
@@ -210,7 +210,7 @@ pub fn inject(faults: &[Fault], options: &Options) -> Vec<InjectionResult> {
                 let (protocol, leaves) = (p.protocol.clone(), p.leaves.clone());
                 Box::new(Exec::with_plan(protocol, plan.clone(), leaves, &p.setup, &p.defaults))
             };
-            let inputs = Inputs::Drawn(Rng::part(seed, 2), options.steps);
+            let inputs = Inputs::Random(Rng::part(seed, 2), options.steps);
             let ran = run(&program, inputs, Some(&faulty), &mut |_, _, _| {});
             result.noticed = ran.difference.map(|difference| (seed, difference));
         }

@@ -78,8 +78,9 @@ impl Program {
             layout.roles[i].instances = layout.roles[role.part_of.map_or(i, |whole| whole.index())].instances;
             layout.roles[i].partitions = if role.partitioned { 3 } else { 1 };
         }
-        let seat = NodePosition { role: 0, instance: 0, partition: u32::from(protocol.roles[0].partitioned) };
-        let setup = Setup { ids: Ids::Hashed, ..Setup::first(Arc::new(layout), seat) };
+        let position =
+            NodePosition { role: 0, instance: 0, partition: u32::from(protocol.roles[0].partitioned) };
+        let setup = Setup { ids: Ids::Hashed, ..Setup::first(Arc::new(layout), position) };
         let defaults = closed.defaults();
         Ok(Program { protocol, leaves: Arc::new(closed), defaults, setup, bound: Some(ROWS) })
     }
@@ -113,7 +114,7 @@ pub type Watch<'a> = dyn FnMut(&Interp, &Outcome, &Facts) + 'a;
 /// Where the inputs come from.
 pub enum Inputs<'a> {
     /// Random inputs, for the given number of macro-steps.
-    Drawn(Rng, usize),
+    Random(Rng, usize),
     /// Random inputs generated from schemas, for compiled protocols.
     Echo(&'a mut Echo),
     /// A replayed script.
@@ -146,10 +147,10 @@ pub fn run(
     let mut promised = KeyedRows::default();
     for number in 0.. {
         let mut step: Step = match &mut inputs {
-            Inputs::Drawn(_, steps) if number >= *steps => break,
-            Inputs::Drawn(dice, _) => {
-                now_ms += dice.below(30) as u64;
-                generate(dice, &program.protocol, last.as_ref(), number, now_ms)
+            Inputs::Random(_, steps) if number >= *steps => break,
+            Inputs::Random(rng, _) => {
+                now_ms += rng.below(30) as u64;
+                generate(rng, &program.protocol, last.as_ref(), number, now_ms)
             }
             Inputs::Echo(echo) => match echo.step(&program.protocol, last.as_ref()) {
                 Some(step) => step,
@@ -162,7 +163,7 @@ pub fn run(
         };
         promised.keep(&program.protocol, &mut step);
         ran.script.0.push(step.clone());
-        let mut input = step.input(&program.protocol, program.setup.seat.role);
+        let mut input = step.input(&program.protocol, program.setup.position.role);
         for tick in 1.. {
             ran.ticks += 1;
             let expected = reference.tick(&input);

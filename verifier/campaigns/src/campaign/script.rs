@@ -118,7 +118,7 @@ impl Step {
 
 /// Generates the next step of a script, given the node's `last` outcome.
 pub fn generate(
-    dice: &mut Rng,
+    rng: &mut Rng,
     protocol: &Protocol,
     last: Option<&Outcome>,
     number: usize,
@@ -130,39 +130,39 @@ pub fn generate(
         .filter(|r| matches!(r.kind, RelationKind::Message | RelationKind::Request(_)))
         .collect();
     if !inputs.is_empty() {
-        for _ in 0..[0, 1, 1, 1, 2, 2, 3, 5][dice.below(8)] {
-            let relation = *dice.pick(&inputs);
+        for _ in 0..[0, 1, 1, 1, 2, 2, 3, 5][rng.below(8)] {
+            let relation = *rng.pick(&inputs);
             // A client never reuses a request id.
             let req = 100 * number + arrived.len();
-            let row = relation.columns.iter().map(|c| value(dice, &c.ty.0.to_string(), req)).collect();
+            let row = relation.columns.iter().map(|c| value(rng, &c.ty.0.to_string(), req)).collect();
             arrived.push((relation.name.clone(), row));
         }
     }
     let mut fired = Vec::new();
     for waiting in last.iter().flat_map(|o| &o.waiting) {
-        if dice.percent(30) {
+        if rng.percent(30) {
             fired.push((protocol.relation(waiting.timer).name.clone(), waiting.row.clone()));
         }
     }
-    let crash = dice.percent(7).then(|| dice.within(1, 3));
-    Step { arrived, fired, now_ms, seed: dice.word(), crash }
+    let crash = rng.percent(7).then(|| rng.within(1, 3));
+    Step { arrived, fired, now_ms, seed: rng.word(), crash }
 }
 
 /// A value of a type, from a tiny domain.
-fn value(dice: &mut Rng, ty: &str, req: usize) -> Value {
-    let small = |dice: &mut Rng| Value::Int(dice.below(3) as i128);
+fn value(rng: &mut Rng, ty: &str, req: usize) -> Value {
+    let small = |rng: &mut Rng| Value::Int(rng.below(3) as i128);
     match ty.replace(' ', "").as_str() {
-        "u64" => small(dice),
-        "bool" => Value::Bool(dice.percent(50)),
-        "Option<u64>" => Value::Option(dice.percent(65).then(|| Box::new(small(dice)))),
-        "(u64,u64)" => Value::tuple([small(dice), small(dice)]),
-        "String" => Value::str(["a", "bc", ""][dice.below(3)]),
-        "i64" => Value::Int(dice.below(3) as i128 - 1),
-        "Spot" => Value::tuple([small(dice), Value::Addr(0, dice.below(2) as u32)]),
-        "node" => Value::Addr(0, dice.below(2) as u32),
-        "peer" => Value::Addr(1, dice.below(3) as u32),
-        "Id" => Value::Id(Id { route: 0, node: 9, serial: dice.below(2) as u64 }),
-        "Req" => Value::Req(Req { session: 1 + dice.below(2) as u64, number: req as u64 }),
+        "u64" => small(rng),
+        "bool" => Value::Bool(rng.percent(50)),
+        "Option<u64>" => Value::Option(rng.percent(65).then(|| Box::new(small(rng)))),
+        "(u64,u64)" => Value::tuple([small(rng), small(rng)]),
+        "String" => Value::str(["a", "bc", ""][rng.below(3)]),
+        "i64" => Value::Int(rng.below(3) as i128 - 1),
+        "Spot" => Value::tuple([small(rng), Value::Addr(0, rng.below(2) as u32)]),
+        "node" => Value::Addr(0, rng.below(2) as u32),
+        "peer" => Value::Addr(1, rng.below(3) as u32),
+        "Id" => Value::Id(Id { route: 0, node: 9, serial: rng.below(2) as u64 }),
+        "Req" => Value::Req(Req { session: 1 + rng.below(2) as u64, number: req as u64 }),
         other => panic!("no values of type `{other}` are drawn"),
     }
 }

@@ -47,10 +47,10 @@ pub fn campaign(
         report.programs += 1;
         report.claims += claims.iter().map(Vec::len).sum::<usize>();
         let mut seen =
-            Seen { protocol: &protocol, claims, rows: BTreeMap::new(), life: 0, tick: 0, wrong: None };
-        let drawn = Inputs::Drawn(Rng::part(seed, 2), steps);
-        let ran = run(&program, drawn, None, &mut |_, outcome, _| seen.tick(outcome, &mut report));
-        program.setup.seat.instance = 1;
+            Seen { protocol: &protocol, claims, rows: BTreeMap::new(), incarnation: 0, tick: 0, wrong: None };
+        let inputs = Inputs::Random(Rng::part(seed, 2), steps);
+        let ran = run(&program, inputs, None, &mut |_, outcome, _| seen.tick(outcome, &mut report));
+        program.setup.position.instance = 1;
         let script = elsewhere(ran.script);
         run(&program, Inputs::Script(&script), None, &mut |_, outcome, _| seen.tick(outcome, &mut report));
         let wrong = seen.wrong.take();
@@ -78,7 +78,7 @@ struct Seen<'p> {
     protocol: &'p Protocol,
     claims: Vec<Vec<Dependency>>,
     rows: Rows,
-    life: usize,
+    incarnation: usize,
     tick: usize,
     wrong: Option<String>,
 }
@@ -86,7 +86,7 @@ struct Seen<'p> {
 impl Seen<'_> {
     fn tick(&mut self, outcome: &Outcome, report: &mut Report) {
         self.tick += 1;
-        self.life += usize::from(outcome.facts.contains_key(&self.protocol.roles[0].start));
+        self.incarnation += usize::from(outcome.facts.contains_key(&self.protocol.roles[0].start));
         for (rel, rows) in &outcome.facts {
             rows.iter().for_each(|row| self.row(*rel, row, report));
         }
@@ -95,7 +95,7 @@ impl Seen<'_> {
     fn row(&mut self, rel: RelId, row: &Row, report: &mut Report) {
         for (i, claim) in self.claims[rel.index()].iter().enumerate() {
             let part = |of: Columns| -> Vec<Value> {
-                let times = [(Columns::NOW, self.tick), (Columns::HERE, self.life)];
+                let times = [(Columns::NOW, self.tick), (Columns::HERE, self.incarnation)];
                 let time = times.iter().find(|(c, _)| of.has(*c)).map(|(_, n)| Value::Int(*n as i128));
                 let columns = (0..row.len()).filter(|c| of.contains(*c)).map(|c| row[c].clone());
                 time.into_iter().chain(columns).collect()

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// A random program.
 pub fn program(seed: u64) -> Source {
     let mut gen_ = Gen {
-        dice: Rng::part(seed, 1),
+        rng: Rng::part(seed, 1),
         rels: Vec::new(),
         edges: Vec::new(),
         source: Source::default(),
@@ -50,8 +50,8 @@ fn numbered(source: &Source) -> Option<String> {
 }
 
 /// In some programs, keeps requests until their clients have gone.
-fn gone(source: &mut Source, dice: &mut Rng) {
-    if source.outside.iter().any(|line| line.starts_with("request ask")) && dice.percent(30) {
+fn gone(source: &mut Source, rng: &mut Rng) {
+    if source.outside.iter().any(|line| line.starts_with("request ask")) && rng.percent(30) {
         source.declarations.push("table askers(req: Req)".into());
         let gone = || "ask.gone(r, ..)".to_string();
         add(
@@ -62,8 +62,8 @@ fn gone(source: &mut Source, dice: &mut Rng) {
 }
 
 /// In some programs, uses library modules.
-fn modules(source: &mut Source, dice: &mut Rng) {
-    let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
+fn modules(source: &mut Source, rng: &mut Rng) {
+    let (Some(message), true) = (numbered(source), rng.percent(10)) else { return };
     source.declarations.extend([
         "use module turns((key: u64), u64, jobs, turn)".into(),
         "table served(key: u64, job: u64)".into(),
@@ -78,18 +78,18 @@ fn modules(source: &mut Source, dice: &mut Rng) {
 }
 
 /// In some programs, gives one message a key.
-fn keyed(source: &mut Source, dice: &mut Rng) {
+fn keyed(source: &mut Source, rng: &mut Rng) {
     let several = |line: &&mut String| line.starts_with("message m") && line.contains(", c1:");
-    if let (Some(line), true) = (source.outside.iter_mut().find(several), dice.percent(10)) {
+    if let (Some(line), true) = (source.outside.iter_mut().find(several), rng.percent(10)) {
         *line = line.replacen(", c1:", " => c1:", 1);
     }
 }
 
 /// In half of the programs, declares some messages `once`.
-fn once(source: &mut Source, dice: &mut Rng) {
-    if dice.percent(50) {
+fn once(source: &mut Source, rng: &mut Rng) {
+    if rng.percent(50) {
         source.outside.iter_mut().filter(|l| l.starts_with("message")).for_each(|line| {
-            if dice.percent(60) {
+            if rng.percent(60) {
                 line.push_str(", once");
             }
         });
@@ -97,10 +97,10 @@ fn once(source: &mut Source, dice: &mut Rng) {
 }
 
 /// In some programs, calls an external function and reads its results.
-fn calls(source: &mut Source, dice: &mut Rng) {
-    let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
+fn calls(source: &mut Source, rng: &mut Rng) {
+    let (Some(message), true) = (numbered(source), rng.percent(10)) else { return };
     // Two calls with the same key also agree in the other argument.
-    let after_key = dice.pick(&[" =>", ","]);
+    let after_key = rng.pick(&[" =>", ","]);
     let key = if *after_key == "," { "k, _" } else { "k" };
     source.outside.push(format!("call far(k: u64{after_key} v: u64) -> (result: u64) at node"));
     let rules = [
@@ -114,8 +114,8 @@ fn calls(source: &mut Source, dice: &mut Rng) {
 
 /// In some programs, adds features of scaled protocols: partitioned roles, routed messages, a part. Uses its own RNG
 /// stream, so that the rest of the program does not depend on these choices.
-fn scale(source: &mut Source, dice: &mut Rng) {
-    let (node, peer, part) = (dice.percent(30), dice.percent(40), dice.percent(30));
+fn scale(source: &mut Source, rng: &mut Rng) {
+    let (node, peer, part) = (rng.percent(30), rng.percent(40), rng.percent(30));
     for line in &mut source.outside {
         let request = line.starts_with("request");
         let routed = line.ends_with("to peer") && peer || request && node;
@@ -133,7 +133,7 @@ fn scale(source: &mut Source, dice: &mut Rng) {
             ways.extend(["routed to c0", "routed by c0 % 2"]);
         }
         ways.push(if request { "routed by req" } else { "routed to all" });
-        let way = dice.pick(&ways);
+        let way = rng.pick(&ways);
         *line = match line.strip_suffix(", resend") {
             Some(before) => format!("{before} {way}, resend"),
             None => format!("{line} {way}"),
@@ -150,7 +150,7 @@ fn scale(source: &mut Source, dice: &mut Rng) {
 }
 
 pub(super) struct Gen {
-    pub dice: Rng,
+    pub rng: Rng,
     pub rels: Vec<Rel>,
     /// Dependency edges: (relation read, head relation, whether the read is strict).
     pub edges: Vec<(usize, usize, bool)>,
@@ -166,12 +166,12 @@ impl Gen {
     }
 
     fn columns(&mut self, least: usize, most: usize) -> Vec<T> {
-        let n = self.dice.within(least, most);
+        let n = self.rng.within(least, most);
         (0..n).map(|_| self.column()).collect()
     }
 
     fn column(&mut self) -> T {
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..66 => T::Num,
             66..72 => T::Opt,
             72..77 => T::Pair,
@@ -191,10 +191,10 @@ impl Gen {
         self.source.outside.push("param limit: u64 = 2".into());
         self.source.outside.push("param wait: Duration = 20ms".into());
         self.source.outside.push("type Spot = (u64, node)".into());
-        if self.dice.percent(30) {
+        if self.rng.percent(30) {
             self.source.outside.push("require node.len() >= 1 && limit > 0".into());
         }
-        for i in 0..self.dice.within(2, 4) {
+        for i in 0..self.rng.within(2, 4) {
             let rel = Rel::new(&format!("m{i}"), Kind::Message, self.columns_of_input());
             self.source.outside.push(format!("message {}({}) to node", rel.name, rel.list()));
             self.add(rel);
@@ -202,45 +202,45 @@ impl Gen {
         let out = Rel::new("out", Kind::Out, self.columns(1, 2));
         self.source.outside.push(format!("message out({}) to peer", out.list()));
         self.add(out);
-        if self.dice.percent(35) {
+        if self.rng.percent(35) {
             let args = self.columns(1, 2);
             let mut rel = Rel::new("ask", Kind::Request, args);
-            let more = *self.dice.pick(&["", "", " by c0", ", resend", " by c0, resend"]);
+            let more = *self.rng.pick(&["", "", " by c0", ", resend", " by c0, resend"]);
             self.source
                 .outside
                 .push(format!("request ask({}) -> (answer: u64) else u64 at node{more}", rel.list()));
             rel.cols.insert(0, T::Req);
             self.add(rel);
         }
-        if self.dice.percent(20) {
+        if self.rng.percent(20) {
             let mut rel = Rel::new("tell", Kind::Request, self.columns(0, 2));
             self.source.outside.push(format!("request tell({}) -> () at node", rel.list()));
             rel.cols.insert(0, T::Told);
             self.add(rel);
         }
-        for i in 0..self.dice.within(2, 4) {
+        for i in 0..self.rng.within(2, 4) {
             self.table(i);
         }
-        if self.dice.percent(60) {
+        if self.rng.percent(60) {
             self.variable();
         }
-        if self.dice.percent(20) {
+        if self.rng.percent(20) {
             self.ghosts();
         }
-        if self.dice.percent(30) {
+        if self.rng.percent(30) {
             self.machine();
         }
-        for i in 0..self.dice.within(1, 4) {
+        for i in 0..self.rng.within(1, 4) {
             let cols = self.columns(0, 3);
             let rel = Rel::new(&format!("e{i}"), Kind::Event, cols);
             self.declared("event", rel);
         }
-        for i in 0..self.dice.within(1, 4) {
+        for i in 0..self.rng.within(1, 4) {
             let cols = self.columns(1, 3);
             let rel = Rel::new(&format!("v{i}"), Kind::View, cols);
             self.declared("view", rel);
         }
-        if self.dice.percent(40) {
+        if self.rng.percent(40) {
             self.timer();
         }
     }
@@ -252,35 +252,35 @@ impl Gen {
     fn table(&mut self, i: usize) {
         let name = format!("t{i}");
         let mut rel = Rel::new(&name, Kind::Table, self.columns(1, 3));
-        if self.dice.percent(8) {
+        if self.rng.percent(8) {
             rel.cols[0] = T::Id;
         }
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..45 => {}
-            45..75 if rel.cols.len() > 1 => rel.key = Some(self.dice.within(1, rel.cols.len() - 1)),
+            45..75 if rel.cols.len() > 1 => rel.key = Some(self.rng.within(1, rel.cols.len() - 1)),
             45..52 => rel.key = Some(0),
             _ => {
-                let merges = if self.dice.percent(15) { T::Pair } else { T::Num };
+                let merges = if self.rng.percent(15) { T::Pair } else { T::Num };
                 *rel.cols.last_mut().expect("a column") = merges;
-                rel.lattice = Some(self.dice.percent(75));
+                rel.lattice = Some(self.rng.percent(75));
             }
         }
-        let durable = if self.dice.percent(40) { "durable " } else { "" };
+        let durable = if self.rng.percent(40) { "durable " } else { "" };
         self.source.declarations.push(format!("{durable}table {name}({})", rel.list()));
         self.add(rel);
     }
 
     fn variable(&mut self) {
-        let durable = if self.dice.percent(40) { "durable " } else { "" };
+        let durable = if self.rng.percent(40) { "durable " } else { "" };
         let mut rel = Rel::new("n", Kind::Var, vec![T::Num]);
         rel.key = Some(0);
-        if self.dice.percent(40) {
-            rel.lattice = Some(self.dice.percent(70));
-        } else if self.dice.percent(30) {
-            rel.cols.push(self.dice.pick(&[T::Num, T::Bool, T::Addr]).clone());
+        if self.rng.percent(40) {
+            rel.lattice = Some(self.rng.percent(70));
+        } else if self.rng.percent(30) {
+            rel.cols.push(self.rng.pick(&[T::Num, T::Bool, T::Addr]).clone());
         }
         let first = match (rel.lattice, rel.cols.as_slice()) {
-            (Some(true), _) if self.dice.percent(50) => String::new(),
+            (Some(true), _) if self.rng.percent(50) => String::new(),
             (_, [_]) => " = 1".into(),
             (_, [_, T::Num]) => " = (0, 2)".into(),
             (_, [_, T::Bool]) => " = (0, true)".into(),
@@ -294,11 +294,11 @@ impl Gen {
     fn ghosts(&mut self) {
         let mut rel = Rel::new("g0", Kind::Table, self.columns(1, 3));
         rel.ghost = true;
-        let keyed = rel.cols.len() > 1 && self.dice.percent(30);
+        let keyed = rel.cols.len() > 1 && self.rng.percent(30);
         rel.key = keyed.then_some(1);
         self.source.declarations.push(format!("ghost table g0({})", rel.list()));
         self.add(rel);
-        let word = *self.dice.pick(&["view", "var", "", ""]);
+        let word = *self.rng.pick(&["view", "var", "", ""]);
         if !word.is_empty() {
             let kind = if word == "view" { Kind::View } else { Kind::Var };
             let mut rel = Rel::new("g1", kind, vec![T::Num]);
@@ -311,7 +311,7 @@ impl Gen {
     }
 
     fn machine(&mut self) {
-        let durable = if self.dice.percent(50) { "durable " } else { "" };
+        let durable = if self.rng.percent(50) { "durable " } else { "" };
         self.source.declarations.push(format!(
             "{durable}machine kv(slot: u64, c: u64) -> (result: u64) = anabranch_verifier::eval::machine::Tally"
         ));
@@ -332,7 +332,7 @@ impl Gen {
         // These rules drive the state machine. Random rules are added later.
         let source = self.inputs()[0];
         let atom = self.atom_of(source, &[("c", T::Num)]);
-        let slot = self.dice.pick(&["n", "n", "n + 1", "c"]).to_string();
+        let slot = self.rng.pick(&["n", "n", "n + 1", "c"]).to_string();
         self.push_rule(Rule {
             head: "kv(slot, c) <=".into(),
             body: vec![atom.clone(), "old kv.next(n)".into(), format!("let slot = {slot}")],
@@ -342,7 +342,7 @@ impl Gen {
         self.edges.push((source, save, false));
         self.push_rule(Rule { head: "kv.ask(c) <=".into(), body: vec![atom] });
         self.edges.push((source, ask, false));
-        if self.dice.percent(60) {
+        if self.rng.percent(60) {
             let image = self.add(Rel::new("image", Kind::Hidden, vec![T::Num, T::Bytes]));
             self.source.declarations.push("event image(n: u64, b: Bytes)".into());
             self.push_rule(Rule {
@@ -386,20 +386,20 @@ impl Gen {
 
     /// Declares an event or view: plain, keyed, or aggregated. An aggregated one is declared later, by its only rule.
     fn declared(&mut self, word: &str, mut rel: Rel) {
-        let aggregated = self.dice.percent(40);
+        let aggregated = self.rng.percent(40);
         if aggregated {
             rel.aggregate = true;
             rel.ready = false;
             rel.word = Some(match word {
-                "event" if self.dice.percent(15) => "durable event",
+                "event" if self.rng.percent(15) => "durable event",
                 "event" => "event",
                 _ => "view",
             });
         } else {
-            if rel.cols.len() > 1 && self.dice.percent(if word == "event" { 25 } else { 12 }) {
-                rel.key = Some(self.dice.within(1, rel.cols.len() - 1));
+            if rel.cols.len() > 1 && self.rng.percent(if word == "event" { 25 } else { 12 }) {
+                rel.key = Some(self.rng.within(1, rel.cols.len() - 1));
             }
-            let durable = if word == "event" && self.dice.percent(15) { "durable " } else { "" };
+            let durable = if word == "event" && self.rng.percent(15) { "durable " } else { "" };
             self.source.declarations.push(format!("{durable}{word} {}({})", rel.name, rel.list()));
         }
         self.add(rel);
@@ -407,7 +407,7 @@ impl Gen {
 
     fn timer(&mut self) {
         let mut delay = self
-            .dice
+            .rng
             .pick(&[
                 "after 10ms",
                 "after 30ms",
@@ -420,13 +420,13 @@ impl Gen {
             .to_string();
         let mut rel = Rel::new("tick", Kind::Timer, vec![]);
         let mut body = String::new();
-        if self.dice.percent(85) {
+        if self.rng.percent(85) {
             let state: Vec<usize> = self.of(&[Kind::Table, Kind::View, Kind::Var, Kind::Next]);
             let state: Vec<usize> = state.into_iter().filter(|r| !self.rels[*r].aggregate).collect();
-            let over = self.rels[*self.dice.pick(&state)].clone();
+            let over = self.rels[*self.rng.pick(&state)].clone();
             let mut args = Vec::new();
             for (i, col) in over.cols.iter().enumerate() {
-                if self.dice.percent(70) {
+                if self.rng.percent(70) {
                     rel.cols.push(col.clone());
                     args.push(format!("c{i}"));
                     rel.names.push(format!("c{i}"));
@@ -437,16 +437,16 @@ impl Gen {
             body = format!(" while {}({})", over.name, args.join(", "));
             let numbers: Vec<&String> =
                 rel.names.iter().zip(&rel.cols).filter(|(_, t)| **t == T::Num).map(|(n, _)| n).collect();
-            match (self.dice.below(4), numbers.first()) {
+            match (self.rng.below(4), numbers.first()) {
                 (0, Some(x)) => body.push_str(&format!(", if {x} > 0")),
                 (3, Some(x)) => {
-                    let word = self.dice.pick(&["after", "every wait..", "every"]);
+                    let word = self.rng.pick(&["after", "every wait..", "every"]);
                     let space = if word.ends_with('.') { "" } else { " " };
                     delay = format!("{word}{space}Duration::from_millis(10 * ({x} % 5))");
                 }
                 (1, Some(x)) => {
                     let others: Vec<usize> = self.of(&[Kind::Table]);
-                    let other = self.rels[*self.dice.pick(&others)].clone();
+                    let other = self.rels[*self.rng.pick(&others)].clone();
                     let mut used = false;
                     let args: Vec<String> = (other.cols.iter())
                         .map(|t| {
@@ -489,20 +489,20 @@ impl Gen {
             if self.rels[head].aggregate {
                 continue;
             }
-            for _ in 0..self.dice.within(1, 2) {
+            for _ in 0..self.rng.within(1, 2) {
                 self.attempt(|g| g.now_rule(head));
             }
         }
-        if self.dice.percent(35) {
+        if self.rng.percent(35) {
             self.attempt(Gen::closure);
         }
         self.sees_ghosts = true;
         for head in (0..self.rels.len()).filter(|i| self.rels[*i].ghost).collect::<Vec<_>>() {
-            for _ in 0..self.dice.within(1, 3) {
+            for _ in 0..self.rng.within(1, 3) {
                 self.attempt(|g| match g.rels[head].kind {
                     Kind::View => g.now_rule(head),
                     Kind::Var => g.next_rule_of(head),
-                    _ => match g.dice.below(4) {
+                    _ => match g.rng.below(4) {
                         0 => g.delete_rule_of(head),
                         1 => g.next_rule_of(head),
                         _ => g.now_rule(head),
@@ -512,8 +512,8 @@ impl Gen {
         }
         self.sees_ghosts = false;
         self.invariant();
-        for _ in 0..self.dice.within(3, 9) {
-            match self.dice.below(100) {
+        for _ in 0..self.rng.within(3, 9) {
+            match self.rng.below(100) {
                 0..22 => self.attempt(Gen::delete_rule),
                 22..50 => self.attempt(Gen::next_rule),
                 50..62 => self.attempt(Gen::send_rule),
@@ -522,7 +522,7 @@ impl Gen {
                 78..90 => self.attempt(Gen::block),
                 _ => self.attempt(|g| {
                     let heads = g.of(&[Kind::Table, Kind::View, Kind::Event, Kind::Var]);
-                    let head = *g.dice.pick(&heads);
+                    let head = *g.rng.pick(&heads);
                     !g.rels[head].aggregate
                         && (g.rels[head].kind != Kind::Var || g.rels[head].lattice.is_some())
                         && g.now_rule(head)
@@ -551,8 +551,8 @@ impl Gen {
         self.sees_ghosts = false;
         let number = |r: &Rel| r.cols.first() == Some(&T::Num) && r.lattice.is_none();
         let suited: Vec<usize> = tables.into_iter().filter(|i| number(&self.rels[*i])).collect();
-        if !suited.is_empty() && self.dice.percent(25) {
-            let rel = &self.rels[*self.dice.pick(&suited)];
+        if !suited.is_empty() && self.rng.percent(25) {
+            let rel = &self.rels[*self.rng.pick(&suited)];
             let rest = if rel.cols.len() > 1 { ", .." } else { "" };
             let line =
                 format!("never odd(a, b) <= {0}(a{rest}) at p, {0}(b{rest}) at _, if a > b + 9", rel.name);

@@ -8,11 +8,11 @@ const ROLES: [&str; 3] = ["a", "b", "c"];
 
 /// Generates the program text for `seed`. Each role has one instance.
 pub fn program(seed: u64) -> String {
-    let dice = &mut Rng::part(seed, 30);
+    let rng = &mut Rng::part(seed, 30);
     let mut text = String::from("protocol relay;\n");
     let mut blocks = ROLES.map(|role| {
         let _ = writeln!(text, "role {role};");
-        let mut durable = || if dice.percent(80) { "durable " } else { "" };
+        let mut durable = || if rng.percent(80) { "durable " } else { "" };
         format!(
             "{}var visits(n: u64) = 0;\n{}table marks(x: u64);\nview marked(=> count(x)) <= marks(x);\n\
              event visit(req: Req);\nvisits(n + count(req)) <+ visit(req), visits(n);\n",
@@ -20,10 +20,10 @@ pub fn program(seed: u64) -> String {
             durable()
         )
     });
-    for request in 0..dice.within(2, 3) {
-        let way: Vec<usize> = (0..dice.within(2, 4)).map(|_| dice.below(ROLES.len())).collect();
+    for request in 0..rng.within(2, 3) {
+        let way: Vec<usize> = (0..rng.within(2, 4)).map(|_| rng.below(ROLES.len())).collect();
         // The hop that responds. The request takes any remaining hops after the response.
-        let answers = if dice.percent(70) { way.len() - 1 } else { dice.below(way.len()) };
+        let answers = if rng.percent(70) { way.len() - 1 } else { rng.below(way.len()) };
         let _ = writeln!(text, "request q{request}() -> (n: u64) at {};", ROLES[way[0]]);
         for (hop, &role) in way.iter().enumerate() {
             let (block, name) = (&mut blocks[role], format!("{request}_{hop}"));
@@ -31,7 +31,7 @@ pub fn program(seed: u64) -> String {
                 0 => format!("q{request}(req), let x = 1u64"),
                 _ => format!("m{name}(req, x)"),
             };
-            if hop > 0 && dice.percent(20) {
+            if hop > 0 && rng.percent(20) {
                 let _ = writeln!(
                     block,
                     "table waits{name}(req: Req, x: u64);\nwaits{name}(req, x) <= {comes};\n\
@@ -41,7 +41,7 @@ pub fn program(seed: u64) -> String {
             }
             let _ =
                 writeln!(block, "on {comes}, visits(n), let y = 16 * x + 4 * marked[].unwrap_or(0) + n {{");
-            let _ = match dice.below(5) {
+            let _ = match rng.below(5) {
                 0 | 1 => writeln!(block, "visit(req) <=;"),
                 2 => writeln!(block, "marks(y) <+;"),
                 3 => writeln!(block, "visit(req) <=;\nmarks(_) <-;"),

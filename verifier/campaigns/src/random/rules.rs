@@ -39,11 +39,11 @@ impl Gen {
     /// A constant of a type.
     pub fn constant(&mut self, ty: &T) -> Option<String> {
         Some(match ty {
-            T::Num if self.dice.percent(12) => "limit".into(),
-            T::Num => self.dice.below(3).to_string(),
-            T::Bool => self.dice.pick(&["true", "false"]).to_string(),
+            T::Num if self.rng.percent(12) => "limit".into(),
+            T::Num => self.rng.below(3).to_string(),
+            T::Bool => self.rng.pick(&["true", "false"]).to_string(),
             T::Addr => "me".into(),
-            T::Int => self.dice.pick(&["0", "1", "-1"]).to_string(),
+            T::Int => self.rng.pick(&["0", "1", "-1"]).to_string(),
             _ => return None,
         })
     }
@@ -51,7 +51,7 @@ impl Gen {
     /// A constant for use in a pattern.
     fn compared(&mut self, ty: &T) -> Option<String> {
         match ty {
-            T::Str => Some(self.dice.pick(&["\"a\"", "\"bc\"", "\"\""]).to_string()),
+            T::Str => Some(self.rng.pick(&["\"a\"", "\"bc\"", "\"\""]).to_string()),
             _ => self.constant(ty),
         }
     }
@@ -59,20 +59,20 @@ impl Gen {
     /// A pattern for a column, which binds a variable or compares.
     fn pattern(&mut self, ty: &T, scope: &mut Scope, bind: bool) -> String {
         let known = scope.of(ty);
-        match self.dice.below(100) {
-            0..42 if !known.is_empty() => self.dice.pick(&known).clone(),
-            0..60 if bind && *ty == T::Opt => match self.dice.below(4) {
+        match self.rng.below(100) {
+            0..42 if !known.is_empty() => self.rng.pick(&known).clone(),
+            0..60 if bind && *ty == T::Opt => match self.rng.below(4) {
                 0 => "None".into(),
                 1 => "Some(_)".into(),
                 _ => format!("Some({})", self.inner(scope)),
             },
-            0..60 if bind && *ty == T::Pair => match self.dice.below(3) {
+            0..60 if bind && *ty == T::Pair => match self.rng.below(3) {
                 0 => format!("({}, _)", self.inner(scope)),
                 1 => format!("(_, {})", self.inner(scope)),
                 _ => format!("({}, {})", self.inner(scope), self.inner(scope)),
             },
             0..60 if bind && *ty == T::Spot => {
-                let at = if self.dice.percent(40) { "_".into() } else { scope.fresh(&T::Addr) };
+                let at = if self.rng.percent(40) { "_".into() } else { scope.fresh(&T::Addr) };
                 format!("({}, {at})", self.inner(scope))
             }
             0..80 if bind => scope.fresh(ty),
@@ -84,9 +84,9 @@ impl Gen {
     /// A number within a nested pattern: a new variable, a bound variable, or a constant.
     fn inner(&mut self, scope: &mut Scope) -> String {
         let known = scope.of(&T::Num);
-        match self.dice.below(10) {
-            0..3 if !known.is_empty() => self.dice.pick(&known).clone(),
-            0..4 => self.dice.below(3).to_string(),
+        match self.rng.below(10) {
+            0..3 if !known.is_empty() => self.rng.pick(&known).clone(),
+            0..4 => self.rng.below(3).to_string(),
             _ => scope.fresh(&T::Num),
         }
     }
@@ -94,7 +94,7 @@ impl Gen {
     fn args(&mut self, rel: &Rel, scope: &mut Scope, bind: bool) -> String {
         let mut args: Vec<String> = rel.cols.iter().map(|ty| self.pattern(ty, scope, bind)).collect();
         let trailing = args.iter().rev().take_while(|a| *a == "_").count();
-        if trailing > 0 && self.dice.percent(25) {
+        if trailing > 0 && self.rng.percent(25) {
             args.truncate(args.len() - trailing);
             args.push("..".into());
         }
@@ -112,7 +112,7 @@ impl Gen {
         };
         let (last, rest) = decl.cols.split_last().expect("a lattice column");
         let mut args: Vec<String> = rest.iter().map(|ty| self.pattern(ty, scope, true)).collect();
-        match self.dice.below(3) {
+        match self.rng.below(3) {
             0 => {
                 args.push("_".into());
                 scope.body.push(format!("{version}{}({})", decl.name, args.join(", ")));
@@ -142,7 +142,7 @@ impl Gen {
     }
 
     fn event(&mut self) -> usize {
-        let kinds = match self.dice.below(20) {
+        let kinds = match self.rng.below(20) {
             0 => Kind::Start,
             1..3 => Kind::Timer,
             3..5 => Kind::Done,
@@ -153,7 +153,7 @@ impl Gen {
         };
         let all = self.of(&[kinds]);
         let all = if all.is_empty() { self.of(&[Kind::Message]) } else { all };
-        *self.dice.pick(&all)
+        *self.rng.pick(&all)
     }
 
     /// Adds the event that drives a rule.
@@ -161,20 +161,20 @@ impl Gen {
         scope.event = true;
         scope.draws = true;
         let state = self.state();
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..18 => {
-                let rel = *self.dice.pick(&state);
+                let rel = *self.rng.pick(&state);
                 self.atom(rel, "new ", scope);
             }
             18..25 => {
                 let mut inner = Scope { next: scope.next, ..Scope::default() };
                 for _ in 0..2 {
-                    let rel = *self.dice.pick(&state);
+                    let rel = *self.rng.pick(&state);
                     self.atom(rel, "", &mut inner);
                 }
-                if self.dice.percent(30) && !inner.of(&T::Num).is_empty() {
-                    let x = self.dice.pick(&inner.of(&T::Num)).clone();
-                    if self.dice.percent(50) {
+                if self.rng.percent(30) && !inner.of(&T::Num).is_empty() {
+                    let x = self.rng.pick(&inner.of(&T::Num)).clone();
+                    if self.rng.percent(50) {
                         inner.body.push(format!("if {x} < 2"));
                     } else {
                         let z = inner.fresh(&T::Num);
@@ -196,9 +196,9 @@ impl Gen {
     /// Adds one random literal.
     fn literal(&mut self, scope: &mut Scope) {
         let state = self.state();
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..34 => {
-                let rel = *self.dice.pick(&state);
+                let rel = *self.rng.pick(&state);
                 self.atom(rel, "", scope);
             }
             34..40 if scope.event => {
@@ -206,21 +206,21 @@ impl Gen {
                 self.atom(rel, "", scope);
             }
             40..44 if scope.event => {
-                let rel = *self.dice.pick(&state);
+                let rel = *self.rng.pick(&state);
                 self.atom(rel, "new ", scope);
             }
             44..52 if scope.event => {
-                let rel = self.rels[*self.dice.pick(&state)].clone();
+                let rel = self.rels[*self.rng.pick(&state)].clone();
                 let args = self.args(&rel, scope, true);
                 scope.body.push(format!("old {}({args})", rel.name));
             }
             52..57 if scope.event => {
-                let rel = self.rels[*self.dice.pick(&state)].clone();
+                let rel = self.rels[*self.rng.pick(&state)].clone();
                 let args = self.args(&rel, scope, false);
                 scope.body.push(format!("!old {}({args})", rel.name));
             }
             57..60 if scope.event => {
-                let rel = *self.dice.pick(&state);
+                let rel = *self.rng.pick(&state);
                 let decl = self.rels[rel].clone();
                 let args = self.args(&decl, scope, false);
                 scope.body.push(format!("!new {}({args})", decl.name));
@@ -228,7 +228,7 @@ impl Gen {
             }
             60..74 => {
                 let rel =
-                    if scope.event && self.dice.percent(25) { self.event() } else { *self.dice.pick(&state) };
+                    if scope.event && self.rng.percent(25) { self.event() } else { *self.rng.pick(&state) };
                 let decl = self.rels[rel].clone();
                 let args = self.args(&decl, scope, false);
                 scope.body.push(format!("!{}({args})", decl.name));
@@ -240,16 +240,16 @@ impl Gen {
             }
             82..86 => {
                 let instances = self.of(&[Kind::Instances]);
-                let rel = *self.dice.pick(&instances);
+                let rel = *self.rng.pick(&instances);
                 self.atom(rel, "", scope);
             }
             86..91 if !scope.of(&T::List).is_empty() => {
-                let list = self.dice.pick(&scope.of(&T::List)).clone();
+                let list = self.rng.pick(&scope.of(&T::List)).clone();
                 let x = scope.fresh(&T::Num);
                 scope.body.push(format!("for {x} in {list}"));
             }
             86..91 => {
-                let (low, high) = (self.dice.below(2), self.expr(&T::Num, scope, 1));
+                let (low, high) = (self.rng.below(2), self.expr(&T::Num, scope, 1));
                 let x = scope.fresh(&T::Num);
                 scope.body.push(format!("for {x} in {low}u64..({high}).min(3)"));
             }
@@ -268,7 +268,7 @@ impl Gen {
                 scope.body.push(format!("let Some({x}) = {e}"));
             }
             _ => {
-                let ty = self.dice.pick(&[T::Num, T::Num, T::Num, T::Bool, T::Pair, T::Str, T::Int]).clone();
+                let ty = self.rng.pick(&[T::Num, T::Num, T::Num, T::Bool, T::Pair, T::Str, T::Int]).clone();
                 let e = self.expr(&ty, scope, 2);
                 let e = if ty == T::Int { format!("({e}) as i64") } else { suffixed(&e) };
                 let x = scope.fresh(&ty);
@@ -284,10 +284,10 @@ impl Gen {
             self.drive(&mut scope);
         } else {
             let state = self.state();
-            let rel = *self.dice.pick(&state);
+            let rel = *self.rng.pick(&state);
             self.atom(rel, "", &mut scope);
         }
-        for _ in 0..[0, 1, 1, 2, 2, 3][self.dice.below(6)] {
+        for _ in 0..[0, 1, 1, 2, 2, 3][self.rng.below(6)] {
             self.literal(&mut scope);
         }
         scope
@@ -317,7 +317,7 @@ impl Gen {
         if all.is_empty() {
             return None;
         }
-        let rel = *self.dice.pick(&all);
+        let rel = *self.rng.pick(&all);
         let decl = self.rels[rel].clone();
         // A lattice table supports look-ups only if it declares a key.
         if decl.lattice.is_some() && decl.kind != Kind::Var && decl.key.is_none() {
@@ -337,26 +337,26 @@ impl Gen {
         let known = scope.of(ty);
         // Generating a new id from a binding that contains an id could repeat forever within one tick.
         let given = matches!(ty, T::Req | T::Told | T::Bytes | T::List | T::Id);
-        if !known.is_empty() && (given || depth == 0 || self.dice.percent(55)) {
-            return self.dice.pick(&known).clone();
+        if !known.is_empty() && (given || depth == 0 || self.rng.percent(55)) {
+            return self.rng.pick(&known).clone();
         }
         let depth = depth.saturating_sub(1);
-        let leaf = depth == 0 && self.dice.percent(50);
+        let leaf = depth == 0 && self.rng.percent(50);
         match ty {
             T::Num if leaf => self.constant(ty).expect("numbers have constants"),
             T::Int if leaf => self.constant(ty).expect("numbers have constants"),
-            T::Num => match self.dice.below(17) {
+            T::Num => match self.rng.below(17) {
                 13 if !scope.of(&T::Str).is_empty() => {
                     let strings = scope.of(&T::Str);
-                    format!("{}.len() as u64", self.dice.pick(&strings))
+                    format!("{}.len() as u64", self.rng.pick(&strings))
                 }
                 14 if !scope.of(&T::Int).is_empty() => {
                     let numbers = scope.of(&T::Int);
-                    format!("{}.max(0) as u64", self.dice.pick(&numbers))
+                    format!("{}.max(0) as u64", self.rng.pick(&numbers))
                 }
                 15 if !scope.of(&T::Spot).is_empty() => {
                     let spots = scope.of(&T::Spot);
-                    format!("{}.0", self.dice.pick(&spots))
+                    format!("{}.0", self.rng.pick(&spots))
                 }
                 0 => format!("({} + 1) % 3", self.expr(&T::Num, scope, depth)),
                 1 => format!(
@@ -366,48 +366,48 @@ impl Gen {
                 ),
                 2 => format!("{}.max({})", self.operand(scope), self.expr(&T::Num, scope, depth)),
                 // Underflows if the operand is 0.
-                3 if !scope.of(&T::Num).is_empty() && self.dice.percent(30) => {
+                3 if !scope.of(&T::Num).is_empty() && self.rng.percent(30) => {
                     let numbers = scope.of(&T::Num);
-                    format!("({} - 1)", self.dice.pick(&numbers))
+                    format!("({} - 1)", self.rng.pick(&numbers))
                 }
                 3 => format!("{}.saturating_sub(1)", self.operand(scope)),
                 4 if !scope.of(&T::Pair).is_empty() => {
                     let pairs = scope.of(&T::Pair);
-                    format!("{}.{}", self.dice.pick(&pairs), self.dice.below(2))
+                    format!("{}.{}", self.rng.pick(&pairs), self.rng.below(2))
                 }
                 5 if !scope.of(&T::Opt).is_empty() => {
                     let options = scope.of(&T::Opt);
-                    format!("{}.unwrap_or({})", self.dice.pick(&options), self.dice.below(3))
+                    format!("{}.unwrap_or({})", self.rng.pick(&options), self.rng.below(3))
                 }
                 6 if !scope.of(&T::Addr).is_empty() => {
                     let addresses = scope.of(&T::Addr);
-                    format!("{}.index()", self.dice.pick(&addresses))
+                    format!("{}.index()", self.rng.pick(&addresses))
                 }
                 7 if !scope.of(&T::Bool).is_empty() => {
                     let bools = scope.of(&T::Bool);
                     format!(
                         "if {} {{ 1 }} else {{ {} }}",
-                        self.dice.pick(&bools),
+                        self.rng.pick(&bools),
                         self.expr(&T::Num, scope, depth)
                     )
                 }
                 8 if !scope.of(&T::List).is_empty() => {
                     let lists = scope.of(&T::List);
-                    format!("{}.len() as u64", self.dice.pick(&lists))
+                    format!("{}.len() as u64", self.rng.pick(&lists))
                 }
                 9 | 10 => match self.look_up(&T::Num, scope, depth) {
-                    Some(found) => format!("{found}.unwrap_or({})", self.dice.below(3)),
+                    Some(found) => format!("{found}.unwrap_or({})", self.rng.below(3)),
                     None => "0".into(),
                 },
-                11 if scope.draws => self.dice.pick(&["random() % 3", "now_ms() % 3"]).to_string(),
-                12 => self.dice.pick(&["node.len()", "peer.majority()", "limit"]).to_string(),
+                11 if scope.draws => self.rng.pick(&["random() % 3", "now_ms() % 3"]).to_string(),
+                12 => self.rng.pick(&["node.len()", "peer.majority()", "limit"]).to_string(),
                 _ => self.constant(ty).expect("numbers have constants"),
             },
-            T::Bool => match self.dice.below(6) {
-                0 => self.dice.pick(&["true", "false"]).to_string(),
-                1 if !scope.of(&T::Int).is_empty() && self.dice.percent(50) => {
+            T::Bool => match self.rng.below(6) {
+                0 => self.rng.pick(&["true", "false"]).to_string(),
+                1 if !scope.of(&T::Int).is_empty() && self.rng.percent(50) => {
                     let numbers = scope.of(&T::Int);
-                    format!("{} < 0", self.dice.pick(&numbers))
+                    format!("{} < 0", self.rng.pick(&numbers))
                 }
                 1 => format!("{} != {}", self.operand(scope), self.expr(&T::Num, scope, depth)),
                 2 => format!("{} <= {}", self.operand(scope), self.expr(&T::Num, scope, depth)),
@@ -419,29 +419,29 @@ impl Gen {
                 ),
                 4 if !scope.of(&T::Addr).is_empty() => {
                     let addresses = scope.of(&T::Addr);
-                    format!("{} == me", self.dice.pick(&addresses))
+                    format!("{} == me", self.rng.pick(&addresses))
                 }
                 5 if !scope.of(&T::Str).is_empty() => {
                     let strings = scope.of(&T::Str);
-                    let text = self.dice.pick(&strings).clone();
-                    self.dice.pick(&["X.is_empty()", "X == \"a\"", "X != \"bc\""]).replace('X', &text)
+                    let text = self.rng.pick(&strings).clone();
+                    self.rng.pick(&["X.is_empty()", "X == \"a\"", "X != \"bc\""]).replace('X', &text)
                 }
                 _ => format!("{} < 2", self.operand(scope)),
             },
-            T::Str => match self.dice.below(4) {
+            T::Str => match self.rng.below(4) {
                 0 => format!("{}.to_string()", self.operand(scope)),
                 1 => "String::new()".into(),
-                _ => format!("String::from(\"{}\")", self.dice.pick(&["a", "bc"])),
+                _ => format!("String::from(\"{}\")", self.rng.pick(&["a", "bc"])),
             },
-            T::Int => match self.dice.below(4) {
+            T::Int => match self.rng.below(4) {
                 0 => format!("{} as i64 - 1", self.operand(scope)),
                 1 if !scope.of(&T::Int).is_empty() => {
                     let numbers = scope.of(&T::Int);
-                    format!("(-{}).clamp(-1, 1)", self.dice.pick(&numbers))
+                    format!("(-{}).clamp(-1, 1)", self.rng.pick(&numbers))
                 }
                 2 if !scope.of(&T::Int).is_empty() => {
                     let numbers = scope.of(&T::Int);
-                    let (x, y) = (self.dice.pick(&numbers).clone(), self.dice.pick(&numbers).clone());
+                    let (x, y) = (self.rng.pick(&numbers).clone(), self.rng.pick(&numbers).clone());
                     format!("({x} - {y}).min(1).max(-1)")
                 }
                 _ => self.constant(ty).expect("numbers have constants"),
@@ -449,30 +449,30 @@ impl Gen {
             T::Spot => {
                 format!("({}, {})", self.expr(&T::Num, scope, depth), self.expr(&T::Addr, scope, depth))
             }
-            T::Opt => match self.dice.below(4) {
+            T::Opt => match self.rng.below(4) {
                 0 => match self.look_up(&T::Num, scope, depth) {
                     Some(found) => found,
                     None => "None".into(),
                 },
                 1 => format!("{}.checked_sub(1)", self.operand(scope)),
-                2 if self.dice.percent(30) => "None".into(),
+                2 if self.rng.percent(30) => "None".into(),
                 _ => format!("Some({})", self.expr(&T::Num, scope, depth)),
             },
             T::Pair => {
                 format!("({}, {})", self.expr(&T::Num, scope, depth), self.expr(&T::Num, scope, depth))
             }
-            T::Addr => match self.dice.below(5) {
+            T::Addr => match self.rng.below(5) {
                 4 if !scope.of(&T::Spot).is_empty() => {
                     let spots = scope.of(&T::Spot);
-                    format!("{}.1", self.dice.pick(&spots))
+                    format!("{}.1", self.rng.pick(&spots))
                 }
-                0 => format!("node.at({})", self.dice.below(2)),
+                0 => format!("node.at({})", self.rng.below(2)),
                 1 => format!("node.of({})", self.operand(scope)),
                 2 => "node.after(me)".into(),
                 _ => "me".into(),
             },
-            T::Peer => match self.dice.below(2) {
-                0 => format!("peer.at({})", self.dice.below(3)),
+            T::Peer => match self.rng.below(2) {
+                0 => format!("peer.at({})", self.rng.below(3)),
                 _ => format!("peer.of({})", self.operand(scope)),
             },
             T::Id => "unique()".into(),
@@ -483,10 +483,10 @@ impl Gen {
     /// A number to call a method on. A literal needs a type suffix for that.
     fn operand(&mut self, scope: &Scope) -> String {
         let known = scope.of(&T::Num);
-        if known.is_empty() || self.dice.percent(10) {
-            format!("{}u64", self.dice.below(3))
+        if known.is_empty() || self.rng.percent(10) {
+            format!("{}u64", self.rng.below(3))
         } else {
-            self.dice.pick(&known).clone()
+            self.rng.pick(&known).clone()
         }
     }
 
@@ -523,7 +523,7 @@ impl Gen {
         let rel = self.rels[head].clone();
         let event = match rel.kind {
             Kind::View => false,
-            Kind::Table => self.dice.percent(85),
+            Kind::Table => self.rng.percent(85),
             _ => true,
         };
         let mut scope = self.body(event);
@@ -540,9 +540,9 @@ impl Gen {
             return rel.cols.iter().map(|t| self.expr(t, scope, 2)).collect();
         };
         let mut args: Vec<String> = rel.cols[..key].iter().map(|t| self.expr(t, scope, 1)).collect();
-        let careful = self.dice.percent(88);
+        let careful = self.rng.percent(88);
         for ty in &rel.cols[key..] {
-            if careful && *ty == T::Num && op == "<+" && self.dice.percent(60) {
+            if careful && *ty == T::Num && op == "<+" && self.rng.percent(60) {
                 let e = self.expr(ty, &mut Scope { draws: false, ..scope.clone() }, 0);
                 // In an aggregated head, look-ups and generated values cannot be mixed: a generated value belongs to
                 // the group.
@@ -550,7 +550,7 @@ impl Gen {
                     args.push(self.constant(ty).expect("numbers have constants"));
                     continue;
                 }
-                args.push(format!("{}({e})", self.dice.pick(&["min", "max", "min"])));
+                args.push(format!("{}({e})", self.rng.pick(&["min", "max", "min"])));
             } else if careful && *ty != T::Id {
                 // A function of the first key column.
                 let mut only = Scope {
@@ -586,19 +586,19 @@ impl Gen {
         let mut cols = Vec::new();
         let mut args = Vec::new();
         let groups = scope.vars.clone();
-        for _ in 0..self.dice.below(3).min(groups.len()) {
-            let (name, ty) = self.dice.pick(&groups).clone();
+        for _ in 0..self.rng.below(3).min(groups.len()) {
+            let (name, ty) = self.rng.pick(&groups).clone();
             if !matches!(ty, T::Bytes | T::Req | T::Told) {
                 cols.push(ty);
                 args.push(name);
             }
         }
-        let keyed = self.dice.percent(50);
+        let keyed = self.rng.percent(50);
         let first = args.len();
-        for i in 0..self.dice.within(1, 2) {
-            let x = self.dice.pick(&numbers).clone();
-            let y = self.dice.pick(&numbers).clone();
-            let (ty, text) = match self.dice.below(if event && i == 0 { 13 } else { 10 }) {
+        for i in 0..self.rng.within(1, 2) {
+            let x = self.rng.pick(&numbers).clone();
+            let y = self.rng.pick(&numbers).clone();
+            let (ty, text) = match self.rng.below(if event && i == 0 { 13 } else { 10 }) {
                 0 => (T::Num, "count()".to_string()),
                 1 | 2 => (T::Num, format!("count({x})")),
                 3 => (T::Num, format!("sum({x})")),
@@ -649,13 +649,13 @@ impl Gen {
         if all.is_empty() || self.rels.iter().any(|r| r.name == "path") {
             return false;
         }
-        let edge = *self.dice.pick(&all);
+        let edge = *self.rng.pick(&all);
         let name = self.rels[edge].name.clone();
         self.rels.push(Rel::new("path", Kind::View, vec![T::Num, T::Num]));
         let path = self.rels.len() - 1;
         self.source.declarations.push("view path(c0: u64, c1: u64)".into());
         self.push_rule(Rule { head: "path(a, b) <=".into(), body: vec![format!("{name}(a, b)")] });
-        let step = match self.dice.below(3) {
+        let step = match self.rng.below(3) {
             0 => vec!["path(a, b)".to_string(), format!("{name}(b, c)")],
             1 => vec![format!("{name}(a, b)"), "path(b, c)".into()],
             _ => vec!["path(a, b)".into(), "path(b, c)".into()],
@@ -668,7 +668,7 @@ impl Gen {
     /// `t(k, _) <- body`.
     pub fn delete_rule(&mut self) -> bool {
         let tables = self.of(&[Kind::Table]);
-        let head = *self.dice.pick(&tables);
+        let head = *self.rng.pick(&tables);
         self.delete_rule_of(head)
     }
 
@@ -685,24 +685,24 @@ impl Gen {
         let args: Vec<String> = (rel.cols.iter())
             .map(|t| {
                 let known = scope.of(t);
-                if known.is_empty() || self.dice.percent(30) {
+                if known.is_empty() || self.rng.percent(30) {
                     "_".into()
                 } else {
-                    self.dice.pick(&known).clone()
+                    self.rng.pick(&known).clone()
                 }
             })
             .collect();
-        if args.iter().all(|a| a == "_") && self.dice.percent(85) {
+        if args.iter().all(|a| a == "_") && self.rng.percent(85) {
             return None;
         }
-        let forget = if self.dice.percent(15) { "forget " } else { "" };
+        let forget = if self.rng.percent(15) { "forget " } else { "" };
         Some(format!("{forget}{}({}) <-", rel.name, args.join(", ")))
     }
 
     /// `head(..) <+ body`.
     pub fn next_rule(&mut self) -> bool {
         let heads = self.of(&[Kind::Table, Kind::Var, Kind::Table, Kind::Event]);
-        let head = *self.dice.pick(&heads);
+        let head = *self.rng.pick(&heads);
         self.next_rule_of(head)
     }
 
@@ -714,8 +714,7 @@ impl Gen {
         }
         let mut scope = self.body(true);
         // An event that always schedules itself would never let the macro-step end, so bound the count.
-        if rel.kind == Kind::Event || rel.kind == Kind::Var || rel.lattice.is_some() || self.dice.percent(30)
-        {
+        if rel.kind == Kind::Event || rel.kind == Kind::Var || rel.lattice.is_some() || self.rng.percent(30) {
             let Some(x) = scope.of(&T::Num).first().cloned() else { return false };
             scope.body.push(format!("if {x} < 2"));
         }
@@ -730,7 +729,7 @@ impl Gen {
     /// `m(..) @ to <~ body`.
     pub fn send_rule(&mut self) -> bool {
         let messages = self.of(&[Kind::Message, Kind::Out, Kind::Out]);
-        let rel = self.rels[*self.dice.pick(&messages)].clone();
+        let rel = self.rels[*self.rng.pick(&messages)].clone();
         let mut scope = self.body(true);
         let Some(text) = self.send_head(&rel, &mut scope) else { return false };
         self.push_rule(Rule { head: text, body: scope.body });
@@ -741,7 +740,7 @@ impl Gen {
         if !rel.cols.iter().all(|t| self.fills(t, scope)) {
             return None;
         }
-        if rel.cols.contains(&T::Num) && self.dice.percent(15) {
+        if rel.cols.contains(&T::Num) && self.rng.percent(15) {
             return self.folded_send(rel, scope);
         }
         let args: Vec<String> = rel.cols.iter().map(|t| self.expr(t, scope, 2)).collect();
@@ -752,9 +751,9 @@ impl Gen {
     /// An expression around an aggregate of a number.
     fn folded(&mut self, scope: &Scope) -> Option<String> {
         let numbers = scope.of(&T::Num);
-        let x = if numbers.is_empty() { return None } else { self.dice.pick(&numbers).clone() };
-        let y = self.dice.pick(&numbers).clone();
-        let form = *self.dice.pick(&[
+        let x = if numbers.is_empty() { return None } else { self.rng.pick(&numbers).clone() };
+        let y = self.rng.pick(&numbers).clone();
+        let form = *self.rng.pick(&[
             "count(X)",
             "count()",
             "max(X)",
@@ -777,7 +776,7 @@ impl Gen {
                 continue;
             }
             let known = scope.of(ty);
-            args.push(if known.is_empty() { self.constant(ty)? } else { self.dice.pick(&known).clone() });
+            args.push(if known.is_empty() { self.constant(ty)? } else { self.rng.pick(&known).clone() });
         }
         let to = if rel.kind == Kind::Out { "peer.at(1)" } else { "me" };
         Some(format!("{}({}) @ {to} <~", rel.name, args.join(", ")))
@@ -788,8 +787,8 @@ impl Gen {
         let mut scope = self.body(true);
         let told = scope.of(&T::Told);
         if !told.is_empty() {
-            let req = self.dice.pick(&told).clone();
-            let head = match self.dice.below(4) {
+            let req = self.rng.pick(&told).clone();
+            let head = match self.rng.below(4) {
                 0 => format!("redirect tell({req}, {}) <~", self.expr(&T::Addr, &mut scope, 1)),
                 _ => format!("reply tell({req}) <~"),
             };
@@ -800,8 +799,8 @@ impl Gen {
         if reqs.is_empty() {
             return false;
         }
-        let req = self.dice.pick(&reqs).clone();
-        let head = match self.dice.below(6) {
+        let req = self.rng.pick(&reqs).clone();
+        let head = match self.rng.below(6) {
             0 => format!("refuse ask({req}, {}) <~", self.expr(&T::Num, &mut scope, 1)),
             3 => format!("redirect ask({req}, {}) <~", self.expr(&T::Addr, &mut scope, 1)),
             1 | 2 => match self.folded(&scope) {
@@ -820,7 +819,7 @@ impl Gen {
         if inputs.is_empty() {
             return false;
         }
-        let head = *self.dice.pick(&inputs);
+        let head = *self.rng.pick(&inputs);
         let rel = self.rels[head].clone();
         let mut scope = self.body(true);
         let args: Vec<String> = rel.cols.iter().map(|t| self.expr(t, &mut scope, 1)).collect();
@@ -830,35 +829,35 @@ impl Gen {
     /// `on body { … }`.
     pub fn block(&mut self) -> bool {
         let mut prefix = self.body(true);
-        let drawn = self.dice.percent(35);
+        let drawn = self.rng.percent(35);
         if drawn {
-            let ty = self.dice.pick(&[T::Id, T::Num]).clone();
+            let ty = self.rng.pick(&[T::Id, T::Num]).clone();
             let e = if ty == T::Id { "unique()" } else { "random() % 3" };
             let x = prefix.fresh(&ty);
             prefix.body.push(format!("let {x} = {e}"));
         }
         let mut rules = Vec::new();
-        for _ in 0..self.dice.within(1, 3) {
+        for _ in 0..self.rng.within(1, 3) {
             let mut scope = Scope { body: vec![], ..prefix.clone() };
-            if self.dice.percent(25) {
+            if self.rng.percent(25) {
                 self.literal(&mut scope);
             }
-            let head = match self.dice.below(5) {
+            let head = match self.rng.below(5) {
                 0 | 1 => {
                     let tables = self.of(&[Kind::Table]);
-                    let rel = self.rels[*self.dice.pick(&tables)].clone();
+                    let rel = self.rels[*self.rng.pick(&tables)].clone();
                     let Some(text) = self.delete_head(&rel, &scope) else { continue };
                     text
                 }
                 2 => {
                     let messages = self.of(&[Kind::Message, Kind::Out]);
-                    let rel = self.rels[*self.dice.pick(&messages)].clone();
+                    let rel = self.rels[*self.rng.pick(&messages)].clone();
                     let Some(text) = self.send_head(&rel, &mut scope) else { continue };
                     text
                 }
                 _ => {
                     let heads = self.of(&[Kind::Table, Kind::Event]);
-                    let head = *self.dice.pick(&heads);
+                    let head = *self.rng.pick(&heads);
                     let rel = self.rels[head].clone();
                     if rel.aggregate || !rel.cols.iter().all(|t| self.fills(t, &scope)) {
                         continue;

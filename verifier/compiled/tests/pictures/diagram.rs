@@ -6,11 +6,11 @@ use anabranch_verifier::trace::{LogRecord, NodeName, Step, Trace, What};
 
 fn picture(name: &str, trace: &Trace) -> String {
     let svg = diagram::svg(trace);
-    if let Some(folder) = std::env::var_os("PICTURES") {
-        let folder = std::path::Path::new(&folder);
-        std::fs::create_dir_all(folder).unwrap();
-        std::fs::write(folder.join(format!("{name}.svg")), &svg).unwrap();
-        std::fs::write(folder.join(format!("{name}.html")), diagram::html(trace)).unwrap();
+    if let Some(directory) = std::env::var_os("PICTURES") {
+        let directory = std::path::Path::new(&directory);
+        std::fs::create_dir_all(directory).unwrap();
+        std::fs::write(directory.join(format!("{name}.svg")), &svg).unwrap();
+        std::fs::write(directory.join(format!("{name}.html")), diagram::html(trace)).unwrap();
     }
     svg
 }

@@ -22,8 +22,9 @@ fn simulated_runs_are_printed_and_drawn() {
             told.contains("two_pc/src/lib.rs:") && told.contains("  new   "),
             "rules have places:\n{told}"
         );
-        if let Some(folder) = std::env::var_os("PICTURES") {
-            std::fs::write(std::path::Path::new(&folder).join(format!("simulated{seed}.txt")), told).unwrap();
+        if let Some(directory) = std::env::var_os("PICTURES") {
+            std::fs::write(std::path::Path::new(&directory).join(format!("simulated{seed}.txt")), told)
+                .unwrap();
         }
         assert!(trace.history().operations().unwrap().iter().all(|op| op.f == "commit"));
     }

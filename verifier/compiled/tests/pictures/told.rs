@@ -62,8 +62,8 @@ fn a_large_run_is_short() {
     let told = runs::large().to_text(Detail::Changes);
     assert!(told.contains("to participant.0 [2], participant.1 [3], participant.2 [4], participant.3 [5]"));
     assert!(told.lines().count() < 500, "{} lines", told.lines().count());
-    if let Some(folder) = std::env::var_os("PICTURES") {
-        std::fs::write(std::path::Path::new(&folder).join("large.txt"), told).unwrap();
+    if let Some(directory) = std::env::var_os("PICTURES") {
+        std::fs::write(std::path::Path::new(&directory).join("large.txt"), told).unwrap();
     }
 }
 

@@ -14,7 +14,7 @@ use anabranch_soundness::campaign::{self, Report};
 use anabranch_soundness::mutants::{self, Campaign};
 use anabranch_soundness::pinned::{self, Outcome};
 use anabranch_soundness::program::program;
-use anabranch_verifier::equivalence::check::{Options, QUICK};
+use anabranch_verifier::equivalence::comparison::{Options, QUICK};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
                 None => usage(),
             }
         }
-        ["pinned", page, ref title @ ..] => tell(page, &title.join(" ")),
+        ["pinned", page, ref title @ ..] => show_pinned(page, &title.join(" ")),
         ["show", seed] if number(seed).is_some() => {
             print!("{}", program(number(seed).unwrap_or_default()));
             ExitCode::SUCCESS
@@ -131,7 +131,7 @@ fn attempt(file: &str) -> ExitCode {
     ExitCode::from(u8::from(!report.wrong.is_empty()))
 }
 
-fn tell(page: &str, title: &str) -> ExitCode {
+fn show_pinned(page: &str, title: &str) -> ExitCode {
     let text = std::fs::read_to_string(page).map_err(|e| anyhow::anyhow!("{page}: {e}"));
     let pinned = match text.and_then(|text| pinned::read(&text)) {
         Ok(pinned) => pinned,
@@ -146,7 +146,7 @@ fn tell(page: &str, title: &str) -> ExitCode {
             "## {} (line {}): {:?}{}\n",
             entry.title,
             entry.line,
-            entry.wanted,
+            entry.expected,
             if entry.open { ", open" } else { "" }
         );
         match entry.run() {

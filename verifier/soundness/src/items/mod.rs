@@ -16,8 +16,8 @@ use anabranch_rewriter::routing::Routings;
 use anabranch_rewriter::{Cut, Refusal, cuts};
 use anabranch_verifier::equivalence::sample::{Runs, sampled};
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
+use anabranch_verifier::model::Scope;
 use anabranch_verifier::workload::Call;
-use anabranch_verifier::world::Scope;
 use anyhow::{Context, anyhow};
 
 /// A rewrite of the role `node`.

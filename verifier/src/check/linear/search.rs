@@ -108,7 +108,7 @@ impl Set {
 fn effect<M: Model>(model: &M, state: &M::State, operation: &Operation) -> Option<M::State> {
     let (after, reply) = model.apply(state, &operation.f, &operation.args)?;
     let fits = match &operation.outcome {
-        Outcome::Ok(told) => told.columns() == reply.columns(),
+        Outcome::Ok(response) => response.columns() == reply.columns(),
         _ => after != *state,
     };
     fits.then_some(after)

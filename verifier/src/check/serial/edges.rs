@@ -138,7 +138,7 @@ pub(super) fn infer(facts: &Facts, graph: &mut Graph<Edge>) {
                         "it wrote {value:?} to {key:?} before {} read the other's {}{}",
                         facts.name(read.by),
                         read.saw,
-                        way(facts, graph, other, read.by)
+                        path(facts, graph, other, read.by)
                     );
                     graph.add(other, writer, Edge { kind: WW, why, witness: Some(read.by) });
                     changed = true;
@@ -148,7 +148,7 @@ pub(super) fn infer(facts: &Facts, graph: &mut Graph<Edge>) {
                         "it read {} of {key:?} from {}, before the other wrote {value:?}{}",
                         read.saw,
                         facts.name(writer),
-                        way(facts, graph, writer, other)
+                        path(facts, graph, writer, other)
                     );
                     graph.add(read.by, other, Edge { kind: RW, why, witness: Some(writer) });
                     changed = true;
@@ -198,16 +198,16 @@ fn closure(nodes: usize, graph: &Graph<Edge>) -> Option<Vec<Vec<u64>>> {
 }
 
 /// Explains why `from` precedes `to`, as a path in parentheses. Empty if there is no path.
-fn way(facts: &Facts, graph: &Graph<Edge>, from: usize, to: usize) -> String {
-    let way = graph.way(from, to).unwrap_or_default();
+fn path(facts: &Facts, graph: &Graph<Edge>, from: usize, to: usize) -> String {
+    let path = graph.any_path(from, to).unwrap_or_default();
     let how = |kind| match kind {
         WW => "overwritten by",
         WR => "read by",
         RW => "not seen, but overwritten by",
         _ => "over before",
     };
-    let hops = way.iter().enumerate().map(|(i, (node, edge))| {
-        let next = way.get(i + 1).map_or(to, |(n, _)| *n);
+    let hops = path.iter().enumerate().map(|(i, (node, edge))| {
+        let next = path.get(i + 1).map_or(to, |(n, _)| *n);
         let from = if i == 0 { facts.name(*node) } else { String::new() };
         format!("{from} {} {}", how(edge.kind), facts.name(next))
     });

@@ -4,12 +4,12 @@
 //! first seen, which depends only on the rows that contain it.
 
 use super::State;
-use crate::draw::hash;
 use crate::engine::Row;
 use crate::eval::ty::Ty;
+use crate::model::World;
+use crate::model::local::TickOut;
+use crate::tick_values::hash;
 use crate::workload::call::replaced;
-use crate::world::World;
-use crate::world::local::TickOut;
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Combination, Lattice, Reconstruction, RelId, Relation, RoleId, TableSource};
@@ -57,7 +57,7 @@ impl Observer {
     pub fn new(world: &mut World, sources: &[TableSource], is_original: bool, with_alarms: bool) -> Observer {
         let (p, first) = (world.system.protocol.clone(), world.first().locals);
         let own = |node: usize| {
-            let role = RoleId(world.seats[node].role.into());
+            let role = RoleId(world.positions[node].role.into());
             (0..)
                 .map(RelId)
                 .zip(&p.relations)
@@ -67,7 +67,7 @@ impl Observer {
         let mut tables = BTreeMap::new();
         for (number, source) in sources.iter().enumerate() {
             let roles = if is_original { std::slice::from_ref(&source.role) } else { &source.holders };
-            for (node, seat) in world.seats.iter().enumerate() {
+            for (node, position) in world.positions.iter().enumerate() {
                 let found = own(node)
                     .find(|(role, (_, r))| r.name == source.table && roles.contains(&p.role(*role).name));
                 let Some((_, (rel, _))) =
@@ -75,8 +75,8 @@ impl Observer {
                 else {
                     continue;
                 };
-                let table = tables.entry((number, seat.instance)).or_insert_with(|| Table {
-                    aspect: Aspect::Table(number, seat.instance),
+                let table = tables.entry((number, position.instance)).or_insert_with(|| Table {
+                    aspect: Aspect::Table(number, position.instance),
                     how: source.how.clone(),
                     holders: Vec::new(),
                     initial: rows(world, first[node], rel).find_map(|row| integer(row)).unwrap_or(0),
@@ -87,13 +87,13 @@ impl Observer {
         let alarms = |node: usize| {
             let alarms = own(node).filter(|(_, (_, relation))| with_alarms && relation.is_alarm());
             let name = |role, r: &Relation| {
-                format!("`{}` of {}.{}", r.name, p.role(p.family(role)).name, world.seats[node].instance)
+                format!("`{}` of {}.{}", r.name, p.role(p.family(role)).name, world.positions[node].instance)
             };
             alarms.map(|(role, (rel, relation))| (rel, name(role, relation))).collect()
         };
         Observer {
             tables: tables.into_values().collect(),
-            alarms: (0..world.seats.len()).map(alarms).collect(),
+            alarms: (0..world.positions.len()).map(alarms).collect(),
         }
     }
 

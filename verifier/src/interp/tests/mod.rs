@@ -5,10 +5,10 @@
 //! facts with a text.
 
 mod aggregates;
+mod derivations;
 mod machines;
 mod points;
 mod timers;
-mod ways;
 
 use super::Interp;
 use crate::engine::{Answer, Engine, Facts, Input, Outcome};
@@ -116,9 +116,9 @@ impl Ticked {
     }
     #[track_caller]
     fn sends(&self, expected: &str) -> &Ticked {
-        let one = |(s, ways): (&crate::engine::Sent, &u32)| {
+        let one = |(s, derivations): (&crate::engine::Sent, &u32)| {
             let name = &self.protocol.relation(s.rel).name;
-            let times = if *ways > 1 { format!("{ways} x ") } else { String::new() };
+            let times = if *derivations > 1 { format!("{derivations} x ") } else { String::new() };
             format!("{times}{name}{:?} @ {}", Value::tuple(s.row.iter().cloned()), s.to)
         };
         assert_eq!(self.outcome.sent.iter().map(one).collect::<Vec<_>>().join(" "), expected, "sent");
