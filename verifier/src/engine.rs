@@ -221,12 +221,12 @@ pub fn difference(
 }
 
 /// Checks that each derived message is sent, with at most as many copies as it has derivations.
-fn sent(ways: &BTreeMap<Sent, u32>, found: &BTreeMap<Sent, u32>) -> Option<String> {
+fn sent(derivations: &BTreeMap<Sent, u32>, found: &BTreeMap<Sent, u32>) -> Option<String> {
     let permitted =
-        |m: &Sent, copies: u32| ways.get(m).is_some_and(|n| copies <= *n || *n == MAX_DERIVATIONS);
-    let missing = ways.keys().any(|m| !found.contains_key(m));
+        |m: &Sent, copies: u32| derivations.get(m).is_some_and(|n| copies <= *n || *n == MAX_DERIVATIONS);
+    let missing = derivations.keys().any(|m| !found.contains_key(m));
     let wrong = missing || found.iter().any(|(m, copies)| !permitted(m, *copies));
-    wrong.then(|| format!("sent: expected (with derivation counts) {ways:?}, found {found:?}"))
+    wrong.then(|| format!("sent: expected (with derivation counts) {derivations:?}, found {found:?}"))
 }
 
 fn parts<X: PartialEq + std::fmt::Debug>(what: &str, expected: &X, found: &X) -> Option<String> {
@@ -247,11 +247,16 @@ fn facts(protocol: &Protocol, what: &str, expected: &Facts, found: &Facts) -> Op
     None
 }
 
-/// Runs `f`, and returns the panic message as an error if it panics.
-pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, String> {
+/// A panic that was caught, with its message.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Panic(pub String);
+
+/// Runs `f`, and returns its panic as an error.
+pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, Panic> {
     catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
         let text = payload.downcast_ref::<String>().map(String::as_str);
-        text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("(no message)").to_string()
+        Panic(text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("(no message)").to_string())
     })
 }
 
@@ -266,7 +271,7 @@ thread_local! {
 }
 
 /// Catches a panic without printing it. The caller reports it as a finding.
-pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, String> {
+pub(crate) fn catch_quietly<X>(f: impl FnOnce() -> X) -> Result<X, Panic> {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
         let usual = std::panic::take_hook();

@@ -9,7 +9,9 @@ use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::plan;
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
-use anabranch_verifier::world::{Call, Scope};
+use anabranch_verifier::model::{Scope, SetupError};
+use anabranch_verifier::workload::Call;
+use anyhow::{Context, Result, anyhow};
 use std::fmt;
 
 /// The expected outcome of a plan.
@@ -35,7 +37,7 @@ pub struct Pinned {
     /// The plan.
     pub plan: String,
     /// The expected outcome.
-    pub wanted: Expected,
+    pub expected: Expected,
     /// Whether the expectation is known not to hold yet.
     pub open: bool,
     /// The requests and faults.
@@ -54,7 +56,7 @@ pub enum Outcome {
     /// The item, and the refusal's text.
     Refused(String, String),
     /// The result, compared with the program; an error if one of them does not run.
-    Accepted(Box<Protocol>, Result<Compared, String>),
+    Accepted(Box<Protocol>, Result<Compared, SetupError>),
 }
 
 impl fmt::Display for Outcome {
@@ -68,19 +70,19 @@ impl fmt::Display for Outcome {
 }
 
 /// Parses a program, or returns its first error.
-pub fn parse(text: &str) -> Result<Protocol, String> {
+pub fn parse(text: &str) -> Result<Protocol> {
     let parsed = anabranch_lang::parse_str(text);
     match parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
-        Some(error) => Err(format!("line {}: {}", error.primary.0.start().line, error.message)),
-        None => parsed.protocol.ok_or_else(|| "no protocol".into()),
+        Some(error) => Err(anyhow!("line {}: {}", error.primary.0.start().line, error.message)),
+        None => parsed.protocol.context("no protocol"),
     }
 }
 
 impl Pinned {
     /// Applies the plan, and compares the result with the program.
-    pub fn run(&self) -> Result<Outcome, String> {
+    pub fn run(&self) -> Result<Outcome> {
         let base = parse(&self.program)?;
-        let plan = plan::parse(&self.plan).map_err(|e| e.to_string())?;
+        let plan = plan::parse(&self.plan).map_err(|error| anyhow!("{error}"))?;
         Ok(match plan::apply(&base, &plan) {
             Err(stuck) => {
                 Outcome::Refused(stuck.refusal.item.to_string(), stuck.refusal.diagnostic.to_string())
@@ -93,7 +95,7 @@ impl Pinned {
     }
 
     /// Compares the program with another form of it.
-    pub fn compare(&self, base: &Protocol, other: &Protocol) -> Result<Compared, String> {
+    pub fn compare(&self, base: &Protocol, other: &Protocol) -> Result<Compared, SetupError> {
         let run = |p: &Protocol| system((p, &with_sizes(p, &self.sizes)));
         let pair = Pair { base: run(base)?, derived: run(other)?, scope: self.scope.clone() };
         exhaustive(&pair, Budget::default())
@@ -101,56 +103,56 @@ impl Pinned {
 
     /// The same program without the word `once`.
     pub fn without_once(&self) -> Option<Pinned> {
-        let (wanted, open) = self.plain.clone()?;
+        let (expected, open) = self.plain.clone()?;
         let program = self.program.replace(", once;", ";");
-        Some(Pinned { program, wanted, open, wrong: None, plain: None, ..self.clone() })
+        Some(Pinned { program, expected, open, wrong: None, plain: None, ..self.clone() })
     }
 
     /// Fails if the outcome is not the expected one, or the verifier cannot distinguish the wrong result from the
     /// program.
-    pub fn judge(&self) -> Result<(), String> {
+    pub fn judge(&self) -> Result<()> {
         if let Some(plain) = self.without_once() {
-            plain.judge().map_err(|e| format!("without `once`: {e}"))?;
+            plain.judge().map_err(|e| anyhow!("without `once`: {e}"))?;
         }
         let outcome = self.run()?;
-        let as_wanted = match (&self.wanted, &outcome) {
+        let as_expected = match (&self.expected, &outcome) {
             (Expected::Refused(item), Outcome::Refused(found, _)) => item.as_ref().is_none_or(|i| i == found),
             (Expected::Same, Outcome::Accepted(_, Ok(compared))) => compared.verdict.matched(),
             (Expected::Accepted, Outcome::Accepted(_, Err(_))) => true,
             _ => false,
         };
-        if !as_wanted && !self.open {
-            return Err(format!("wanted {:?}, but it is {outcome}", self.wanted));
+        if !as_expected && !self.open {
+            return Err(anyhow!("wanted {:?}, but it is {outcome}", self.expected));
         }
         let Some(wrong) = &self.wrong else { return Ok(()) };
         let compared = self.compare(&parse(&self.program)?, &parse(wrong)?)?;
         match compared.verdict {
             Verdict::Counterexample(_) => Ok(()),
-            _ => Err(format!("the wrong form cannot be told from the program: {compared}")),
+            _ => Err(anyhow!("the wrong form cannot be told from the program: {compared}")),
         }
     }
 }
 
 /// The plans of a page, each with the program before it.
-pub fn read(page: &str) -> Result<Vec<Pinned>, String> {
+pub fn read(page: &str) -> Result<Vec<Pinned>> {
     let mut found: Vec<Pinned> = Vec::new();
     let (mut title, mut program) = (String::new(), String::new());
     let (mut scope, mut sizes) = (Scope::default(), Vec::new());
-    let (mut wanted, mut plain) = (None, None);
+    let (mut expected, mut plain) = (None, None);
     let mut wrong = false;
     let mut lines = page.lines().enumerate();
     while let Some((number, line)) = lines.next() {
-        let fail = |what: &str| format!("line {}: {what}", number + 1);
+        let fail = |what: &str| anyhow!("line {}: {what}", number + 1);
         if let Some(heading) = line.strip_prefix("## ").or_else(|| line.strip_prefix("### ")) {
             title = heading.into();
-        } else if let Some(said) = line.strip_prefix("<!-- ").and_then(|l| l.strip_suffix(" -->")) {
-            match said.split_once(": ") {
-                Some(("asks", asks)) => (scope, sizes) = asked(asks).map_err(|e| fail(&e))?,
-                Some(("without `once`", said)) => {
-                    plain = Some(expected(said).ok_or_else(|| fail("no expectation"))?);
+        } else if let Some(comment) = line.strip_prefix("<!-- ").and_then(|l| l.strip_suffix(" -->")) {
+            match comment.split_once(": ") {
+                Some(("asks", asks)) => (scope, sizes) = asked(asks).map_err(|e| fail(&e.to_string()))?,
+                Some(("without `once`", comment)) => {
+                    plain = Some(parse_expected(comment).ok_or_else(|| fail("no expectation"))?);
                 }
-                _ if said == "wrong" => wrong = true,
-                _ => wanted = Some(expected(said).ok_or_else(|| fail("no expectation"))?),
+                _ if comment == "wrong" => wrong = true,
+                _ => expected = Some(parse_expected(comment).ok_or_else(|| fail("no expectation"))?),
             }
         } else if let Some(language) = line.strip_prefix("```") {
             let block: Vec<&str> = lines.by_ref().map(|(_, l)| l).take_while(|l| *l != "```").collect();
@@ -161,13 +163,13 @@ pub fn read(page: &str) -> Result<Vec<Pinned>, String> {
                 }
                 "rust" => program = text,
                 "toml" => {
-                    let (wanted, open) = wanted.take().ok_or_else(|| fail("no expectation"))?;
+                    let (expected, open) = expected.take().ok_or_else(|| fail("no expectation"))?;
                     found.push(Pinned {
                         title: title.clone(),
                         line: number + 1,
                         program: program.clone(),
                         plan: format!("name = \"p\"\n{text}"),
-                        wanted,
+                        expected,
                         open,
                         scope: scope.clone(),
                         sizes: sizes.clone(),
@@ -184,40 +186,40 @@ pub fn read(page: &str) -> Result<Vec<Pinned>, String> {
 
 /// Parses `refused`, `refused: item`, `same` or `accepted`. The prefix `to be` marks an expectation that does not hold
 /// yet.
-fn expected(said: &str) -> Option<(Expected, bool)> {
-    let (said, open) = said.strip_prefix("to be ").map_or((said, false), |said| (said, true));
-    let wanted = match said.split_once(": ") {
-        None if said == "refused" => Expected::Refused(None),
-        None if said == "same" => Expected::Same,
-        None if said == "accepted" => Expected::Accepted,
+fn parse_expected(comment: &str) -> Option<(Expected, bool)> {
+    let (comment, open) = comment.strip_prefix("to be ").map_or((comment, false), |comment| (comment, true));
+    let expected = match comment.split_once(": ") {
+        None if comment == "refused" => Expected::Refused(None),
+        None if comment == "same" => Expected::Same,
+        None if comment == "accepted" => Expected::Accepted,
         Some(("refused", item)) => Expected::Refused(Some(item.into())),
         _ => return None,
     };
-    Some((wanted, open))
+    Some((expected, open))
 }
 
 /// Parses `go(1, 2), get() | go(3); crashes 1; node 2`: each client's requests, the faults, and the instances of roles.
-fn asked(text: &str) -> Result<(Scope, Vec<(String, u32)>), String> {
+fn asked(text: &str) -> Result<(Scope, Vec<(String, u32)>)> {
     let mut parts = text.split(';');
-    let call = |text: &str| -> Result<Call, String> {
-        let (request, args) = text.trim().split_once('(').ok_or("a request is written `go(1)`")?;
+    let call = |text: &str| -> Result<Call> {
+        let (request, args) = text.trim().split_once('(').context("a request is written `go(1)`")?;
         let args = args.trim_end_matches(')').split(',').map(str::trim).filter(|a| !a.is_empty());
-        let args = args.map(|a| a.parse::<i128>().map(Value::Int).map_err(|e| e.to_string()));
-        Ok(Call { request: request.into(), at: 0, args: args.collect::<Result<_, String>>()? })
+        let args = args.map(|a| a.parse::<i128>().map(Value::Int).map_err(|error| anyhow!("{error}")));
+        Ok(Call { request: request.into(), at: 0, args: args.collect::<Result<_>>()? })
     };
     let script =
         |text: &str| text.split_inclusive(')').map(|c| call(c.trim_start_matches([',', ' ']))).collect();
     let clients = parts.next().unwrap_or_default().split('|').map(|c| script(c.trim()));
-    let mut scope = Scope { clients: clients.collect::<Result<_, String>>()?, ..Scope::default() };
+    let mut scope = Scope { clients: clients.collect::<Result<_>>()?, ..Scope::default() };
     let mut sizes = Vec::new();
     for part in parts {
-        let (what, n) = part.trim().split_once(' ').ok_or("a bound is written `crashes 1`")?;
-        let n: u32 = n.parse().map_err(|_| format!("`{n}` is no number"))?;
+        let (what, n) = part.trim().split_once(' ').context("a bound is written `crashes 1`")?;
+        let n: u32 = n.parse().map_err(|_| anyhow!("`{n}` is no number"))?;
         match what {
             "crashes" => scope.crashes = n,
             "timers" => scope.timers = n,
             "repeats" => scope.repeats = n,
-            "hasty" => scope.hasty = n,
+            "hasty" => scope.early_repeats = n,
             "together" => scope.together = n as usize,
             "seeds" => scope.seeds = n,
             role => sizes.push((role.into(), n)),

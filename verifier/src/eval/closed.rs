@@ -15,7 +15,6 @@ use anabranch_lang::ir::*;
 use anabranch_lang::resolve::typed::{Known, typed};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::{Arc, Mutex};
 
 /// The parsed expressions and patterns of a protocol.
@@ -61,7 +60,8 @@ enum Engine {
 }
 
 /// An expression or pattern outside the closed subset.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{place:?}: the closed evaluator does not know {what}")]
 pub struct Unsupported {
     /// A description of the unsupported construct.
     pub what: String,
@@ -69,12 +69,16 @@ pub struct Unsupported {
     pub place: Place,
 }
 
-impl fmt::Display for Unsupported {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: the closed evaluator does not know {}", self.place, self.what)
-    }
+/// A protocol uses Rust code that the evaluator cannot run exactly.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "this cannot be run from the source:\n    {}\n  help: in a crate made by `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol",
+    .obstacles.join("\n    ")
+)]
+pub struct NotInterpretable {
+    /// Each item that cannot be run, with the reason.
+    pub obstacles: Vec<String>,
 }
-impl std::error::Error for Unsupported {}
 
 impl Closed {
     /// Parses a protocol whose expressions are all in the closed subset. Otherwise returns the unsupported ones.
@@ -97,7 +101,7 @@ impl Closed {
         let reading = Arc::new(Interpretation {
             number: reading,
             shapes: about.shapes.clone(),
-            parting: IGNORED_ROUTE_BITS,
+            ignored_route_bits: IGNORED_ROUTE_BITS,
             guessed: items.guessed.clone(),
         });
         let (mut out, _) = take(&about);
@@ -111,15 +115,15 @@ impl Closed {
     ///
     /// # Errors
     /// A list of the items that cannot be run, with the reasons.
-    pub fn require_exact(protocol: &Protocol, items: &Items) -> Result<(), String> {
+    pub fn require_exact(protocol: &Protocol, items: &Items) -> Result<(), NotInterpretable> {
         Closed::learn(protocol, items);
         let (closed, p) = (Closed::with_symbols(protocol, items, 0), protocol);
         let doubts = items.doubts(p);
         let mut all = Vec::from_iter(doubts.iter().map(|(name, why)| format!("`{name}`: {why}")));
-        let is_told = |symbol: &String| {
+        let is_listed = |symbol: &String| {
             doubts.keys().any(|name| name.rsplit("::").next() == Some(symbol.trim_start_matches('.')))
         };
-        let symbols = closed.symbols().into_iter().filter(|symbol| !is_told(symbol));
+        let symbols = closed.symbols().into_iter().filter(|symbol| !is_listed(symbol));
         all.extend(symbols.map(|name| {
             let whose = if name.starts_with('.') { "if the method is yours, " } else { "" };
             format!("`{name}`: it is not built in for these types, nor declared in this file or in a `lib.rs` beside it; {whose}`--rust FILE` names another file")
@@ -146,10 +150,10 @@ impl Closed {
         self.defaults.clone()
     }
 
-    /// A value of type `ty` that an external function returns for `call`. Each `way` selects another interpretation,
+    /// A value of type `ty` that an external function returns for `call`. Each `variant` selects another interpretation,
     /// and so a different value where the type allows.
-    pub(crate) fn result(&self, ty: &Tokens, protocol: &Protocol, call: Value, way: u32) -> Value {
-        let reading = Interpretation { number: u64::from(way), ..(*self.reading).clone() };
+    pub(crate) fn result(&self, ty: &Tokens, protocol: &Protocol, call: Value, variant: u32) -> Value {
+        let reading = Interpretation { number: u64::from(variant), ..(*self.reading).clone() };
         reading.concrete_value(&Ty::parse(ty, protocol), &reading.symbol("result", vec![call]))
     }
 
@@ -171,21 +175,13 @@ impl Closed {
 }
 
 /// Fails if `guessed` names any function or expression. These are the ones whose results had to be invented in a run.
-pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result<(), String> {
+pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result<(), NotInterpretable> {
     let why = "for some arguments it panics or overflows, or its values have types that are not expected";
     can_run(guessed.into_iter().map(|name| format!("`{name}`: {why}")).collect())
 }
 
-fn can_run(obstacles: Vec<String>) -> Result<(), String> {
-    let help =
-        "in a crate made by `anabranch new`, `cargo anabranch verify PROTOCOL` runs the compiled protocol";
-    match obstacles.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
-            "this cannot be run from the source:\n    {}\n  help: {help}",
-            obstacles.join("\n    ")
-        )),
-    }
+fn can_run(obstacles: Vec<String>) -> Result<(), NotInterpretable> {
+    if obstacles.is_empty() { Ok(()) } else { Err(NotInterpretable { obstacles }) }
 }
 
 /// Parses all leaves of a protocol.
@@ -203,8 +199,8 @@ fn take(about: &ParseContext<'_>) -> (Closed, Vec<Unsupported>) {
     let me = |role: RoleId| protocol.family(role).0 as u16;
     for (rule, types) in protocol.rules.iter().zip(typed(protocol).rules) {
         walk.me = Some(me(rule.role));
-        let sure = types.into_iter().filter(|(_, told)| told.known == Known::Sure);
-        walk.vars = sure.map(|(name, told)| (name, Ty::parse(&told.ty, protocol))).collect();
+        let sure = types.into_iter().filter(|(_, inferred)| inferred.known == Known::Sure);
+        walk.vars = sure.map(|(name, inferred)| (name, Ty::parse(&inferred.ty, protocol))).collect();
         walk.rule(rule);
     }
     for relation in &protocol.relations {
@@ -235,7 +231,7 @@ fn take(about: &ParseContext<'_>) -> (Closed, Vec<Unsupported>) {
         walk.vars.clear();
         walk.expr(require, &Ty::Bool);
     }
-    let env = Env { layout: Default::default(), seat: NOWHERE, params: BTreeMap::new() };
+    let env = Env { layout: Default::default(), position: NOWHERE, params: BTreeMap::new() };
     for param in &protocol.params {
         let ty = Ty::parse(&param.ty, protocol);
         match &param.default {
@@ -474,7 +470,9 @@ impl Walk<'_> {
                     nested.tokens.0.clone(),
                 )
                 .map_err(|e| e.to_string())
-                .and_then(|p| Pat::parse(&p, ty, Some(&known), &mut names, self.about));
+                .and_then(|p| {
+                    Pat::parse(&p, ty, Some(&known), &mut names, self.about).map_err(|error| error.0)
+                });
                 match parsed {
                     Err(what) => {
                         self.out.unsupported = Some(what.clone());
@@ -521,7 +519,7 @@ impl Walk<'_> {
     fn parse(&mut self, tokens: &Tokens, want: &Ty, frame: &Frame, place: Place) -> Option<(Tree, Ty)> {
         let parsed = syn::parse2::<syn::Expr>(tokens.0.clone())
             .map_err(|e| e.to_string())
-            .and_then(|e| parse(&e, want, frame, self.about));
+            .and_then(|e| parse(&e, want, frame, self.about).map_err(|error| error.0));
         match parsed {
             Ok(parsed) => Some(parsed),
             Err(what) => {

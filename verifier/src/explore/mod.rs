@@ -1,4 +1,4 @@
-//! The bounded model checker: explores every order of events that a [`World`](crate::world::World) permits.
+//! The bounded model checker: explores every order of events that a [`World`](crate::model::World) permits.
 //!
 //! Visited states are stored as 128-bit hashes, or in full ([`Options::exact`]). The search is breadth-first by
 //! default, so counterexamples are shortest. There are three reductions, each tested against the search without it:
@@ -16,14 +16,19 @@
 //! further faults must contain a state that satisfies it.
 
 pub mod canon;
-pub mod command;
 mod ends;
 pub mod keys;
+mod outcome;
 pub mod search;
+mod session;
+mod settings;
 mod sleep;
 mod subject;
 
-use crate::world::{History, Move};
+pub use outcome::{Exploration, Outcome, Searched, Searches, WiderScope};
+pub use settings::Settings;
+
+use crate::model::{History, Move};
 use anabranch_core::count;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -68,7 +73,7 @@ pub struct Options {
     pub all: bool,
     /// Whether to skip the protocol's properties.
     pub without_properties: bool,
-    /// A history to find a path to ([`Report::way`]). If `ends` is set, it must be the history of a complete run.
+    /// A history to find a path to ([`Report::path`]). If `ends` is set, it must be the history of a complete run.
     pub goal: Option<History>,
 }
 
@@ -130,6 +135,19 @@ pub struct Found {
     pub moves: Vec<Move>,
 }
 
+/// What follows from a [`Report`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// The whole scope was explored, and all properties were tested and hold.
+    Passed,
+    /// A property is violated, or a rule failed.
+    Violation,
+    /// Something that had to be tested never happened, as when a `sometimes` never held.
+    Vacuous,
+    /// A bound stopped the search, or the scope is too small for an `eventually`.
+    Incomplete,
+}
+
 /// The result of a search.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -175,12 +193,25 @@ pub struct Report {
     /// The histories of complete runs, if [`Options::ends`] is set.
     pub complete: BTreeSet<History>,
     /// The path to [`Options::goal`], if one was found.
-    pub way: Option<Vec<Move>>,
+    pub path: Option<Vec<Move>>,
     /// The number of macro-steps that engines executed, and the number of distinct node states.
     pub effort: (usize, usize),
 }
 
 impl Report {
+    /// The verdict of the search.
+    pub fn verdict(&self) -> Verdict {
+        if !self.violations.is_empty() || !self.not_reached.is_empty() {
+            Verdict::Violation
+        } else if self.stopped.is_some() || !self.cut_short.is_empty() {
+            Verdict::Incomplete
+        } else if !self.never_held.is_empty() || !self.untested.is_empty() || self.is_vacuous() {
+            Verdict::Vacuous
+        } else {
+            Verdict::Passed
+        }
+    }
+
     /// Whether the search is vacuous: it finished, but no tick ran, or no request got a response other than a refusal.
     pub fn is_vacuous(&self) -> bool {
         self.stopped.is_none() && (self.kinds[0] == 0 || self.asked && self.answered.is_empty())

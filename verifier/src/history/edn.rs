@@ -10,7 +10,6 @@
 //! `[[:append 1 2] [:r 1 nil]]`. As in Jepsen, an `ok` whose response is `()` repeats the arguments (`:write 3`
 //! completes as `:write 3`). Bytes are hexadecimal strings. Addresses, ids and request ids are strings.
 
-use super::value::hex;
 use super::{History, Kind, Process};
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
@@ -21,7 +20,7 @@ pub fn write(history: &History) -> String {
     let mut out = String::new();
     let mut asked: BTreeMap<Process, &Value> = BTreeMap::new();
     for event in &history.events {
-        let told = match event.kind {
+        let shown = match event.kind {
             Kind::Invoke => {
                 asked.insert(event.process, &event.value);
                 &event.value
@@ -41,7 +40,7 @@ pub fn write(history: &History) -> String {
             event.process.0,
             keyword(&event.f),
         );
-        value(told, &mut out);
+        value(shown, &mut out);
         if let Some(error) = &event.error {
             out.push_str(", :error ");
             string(error, &mut out);
@@ -98,7 +97,7 @@ pub fn value(v: &Value, out: &mut String) {
             let _ = write!(out, "{n}{}", if i64::try_from(*n).is_ok() { "" } else { "N" });
         }
         Value::Str(s) => string(s, out),
-        Value::Bytes(bytes) => string(&hex(bytes), out),
+        Value::Bytes(bytes) => string(&hex::encode(bytes), out),
         Value::Addr(..) | Value::Id(_) | Value::Req(_) | Value::Duration(_) => string(&format!("{v:?}"), out),
         Value::Tuple(items) | Value::List(items) => vector(items, out),
         Value::Option(Some(item)) => value(item, out),

@@ -15,7 +15,6 @@ use anabranch_core::node::{Layout, Protocol, RequestInfo, RoleLayout};
 use anabranch_core::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -29,7 +28,8 @@ pub struct Counterexample {
     /// The property that fails.
     pub property: String,
     /// A description of the violation.
-    pub says: String,
+    #[serde(rename = "says")]
+    pub description: String,
     /// By role: instances and partitions.
     pub layout: BTreeMap<String, [u32; 2]>,
     /// Parameters that differ from their defaults.
@@ -117,15 +117,9 @@ impl Answer {
 }
 
 /// A counterexample file is malformed, or does not match the protocol.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct FileError(pub String);
-
-impl fmt::Display for FileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-impl std::error::Error for FileError {}
 
 fn wrong<T>(message: impl Into<String>) -> Result<T, FileError> {
     Err(FileError(message.into()))
@@ -152,7 +146,7 @@ impl Counterexample {
             protocol: protocol.name().to_string(),
             fingerprint: format!("{:016x}", protocol.fingerprint()),
             property: violation.property.clone(),
-            says: violation.text.clone(),
+            description: violation.text.clone(),
             layout: sizes.map(|(name, r)| (name.to_string(), [r.instances, r.partitions])).collect(),
             params: plan.params.iter().filter_map(param).collect(),
             seed: plan.seed,
@@ -299,7 +293,7 @@ impl Counterexample {
             false => Err(FileError(format!(
                 "this run violated `{}`, which is not checked here: {}\n  help: for a check written in Rust, pass it to `stays_fixed_with` in a test; for a renamed property, update its name in the file",
                 self.property,
-                self.says.lines().next().unwrap_or_default()
+                self.description.lines().next().unwrap_or_default()
             ))),
         }
     }
@@ -315,7 +309,7 @@ impl Counterexample {
             self.property.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
         format!(
             "/// {}\n#[test]\nfn {}_{name}_stays_fixed() {{\n    anabranch_verifier::sim::file::{call}, {path:?});\n}}\n",
-            self.says.lines().next().unwrap_or_default(),
+            self.description.lines().next().unwrap_or_default(),
             self.protocol,
         )
     }
