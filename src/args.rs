@@ -21,6 +21,8 @@ mod fmt;
 mod gateway;
 #[path = "graph/args.rs"]
 mod graph;
+#[path = "http_flags/args.rs"]
+mod http_flags;
 #[path = "init/args.rs"]
 mod init;
 #[path = "inspect/args.rs"]
@@ -62,41 +64,40 @@ mod verify;
 mod workflows;
 
 pub use bench::Bench;
-pub(crate) use bench::MoreBench;
 pub use call::Call;
 pub use certify::Certify;
 pub use check::Check;
 pub use deploy::{Deploy, Target};
 pub use explain::Explain;
 pub use fmt::Fmt;
-pub(crate) use gateway::Gateway;
+pub use gateway::Gateway;
 pub use graph::{Graph, GraphFormat};
+pub use http_flags::HttpAccess;
 pub use init::Init;
 pub use inspect::Inspect;
-#[cfg(feature = "protocols")]
-pub(crate) use kv::MoreKv;
 #[cfg(feature = "protocols")]
 pub use kv::{Kv, KvCommand, KvFile};
 #[cfg(feature = "protocols")]
 pub use log::{Log, LogCommand, LogName};
-pub use member::{Member, MemberCommand, MemberName};
-pub(crate) use migrate::Migrate;
+pub use member::{Member, MemberCommand};
+pub use migrate::Migrate;
 pub use new::New;
 pub use node::Node;
 #[cfg(feature = "protocols")]
 pub use read_atomic::ReadAtomic;
 pub use replace::Replace;
 pub use replay::Replay;
-pub(crate) use rescale::MoreRescale;
 pub use rescale::Rescale;
-pub(crate) use rewrite::MoreRewrite;
 pub use rewrite::{Effort, Rewrite};
 pub use scale::Scale;
 pub use status::Status;
 pub use trace::Trace;
 pub use verify::Verify;
+#[cfg(feature = "protocols")]
+pub use workflows::Serve;
 pub use workflows::{RunName, Workflows, WorkflowsCommand};
 
+use anyhow::{Context, anyhow};
 use clap::{Parser, Subcommand, ValueEnum};
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -131,9 +132,32 @@ pub struct Arguments {
 pub enum Command {
     /// Create a crate with a small protocol, a test and a main.rs
     New(New),
-    /// A development tool, which nodes do not need.
-    #[command(flatten)]
-    Tool(Tool),
+    /// Report errors and warnings in protocols
+    ///
+    /// Shows every rule that is involved in an error, whereas rustc can point to only one place in a macro. Most type
+    /// errors inside expressions are left to rustc. Warnings do not affect the exit code.
+    Check(Check),
+    /// Format `protocol!` blocks, keeping comments and all other code unchanged
+    Fmt(Fmt),
+    /// Draw a protocol's dataflow graph: roles, rules, relations and messages
+    Graph(Graph),
+    /// Show how roles can be split and partitioned, how much load that spreads, and what prevents more
+    Explain(Explain),
+    /// Apply or find a plan of rewrites, and write the scaled protocol and its deployment file
+    Rewrite(Rewrite),
+    /// Test a protocol by deterministic simulation with faults, or by model checking
+    ///
+    /// By default, the compiled nodes run in a deterministic simulation: a seed determines time, network, disks and
+    /// crashes. A failing run is minimized and saved for `anabranch replay`. --exhaustive model-checks a small scope
+    /// instead. --against compares a scaled protocol with its original in a bounded scope.
+    Verify(Box<Verify>),
+    /// Replay a saved counterexample step by step
+    Replay(Replay),
+    /// Measure throughput, latency and CPU time with closed-loop clients
+    ///
+    /// With several protocols, the first is the original and the others are scaled versions of it. They are measured in
+    /// turn, and compared by measured throughput and by the CPU time of the busiest node.
+    Bench(Bench),
     /// Allow the first start of a deployment's nodes on this machine
     ///
     /// A node with durable state does not start empty by itself, since it may have lost its disk. Run this once on each
@@ -198,37 +222,20 @@ pub enum Command {
     /// until Ctrl-C or SIGTERM; committed transactions remain in storage.
     #[cfg(feature = "protocols")]
     ReadAtomic(ReadAtomic),
-}
-
-/// The subcommands for protocol authors. The feature `tools` enables all of them.
-#[derive(Debug, Subcommand)]
-pub enum Tool {
-    /// Report errors and warnings in protocols
+    /// Find, check, build and measure the best deployment of a protocol for a number of machines
     ///
-    /// Shows every rule that is involved in an error, whereas rustc can point to only one place in a macro. Most type
-    /// errors inside expressions are left to rustc. Warnings do not affect the exit code.
-    Check(Check),
-    /// Format `protocol!` blocks, keeping comments and all other code unchanged
-    Fmt(Fmt),
-    /// Draw a protocol's dataflow graph: roles, rules, relations and messages
-    Graph(Graph),
-    /// Show how roles can be split and partitioned, how much load that spreads, and what prevents more
-    Explain(Explain),
-    /// Apply or find a plan of rewrites, and write the scaled protocol and its deployment file
-    Rewrite(Rewrite),
-    /// Test a protocol by deterministic simulation with faults, or by model checking
+    /// Prints an estimate from the rules. Then profiles the protocol, searches for a plan, compares the result with the original, and measures both. Writes the scaled
+    /// protocol, its plan, a deployment, a crate that runs it, and a report. Your own files are not changed.
+    Scale(Scale),
+    /// Convert data directories from storage format 2 to the current format, while no node runs
     ///
-    /// By default, the compiled nodes run in a deterministic simulation: a seed determines time, network, disks and
-    /// crashes. A failing run is minimized and saved for `anabranch replay`. --exhaustive model-checks a small scope
-    /// instead. --against compares a scaled protocol with its original in a bounded scope.
-    Verify(Box<Verify>),
-    /// Replay a saved counterexample step by step
-    Replay(Replay),
-    /// Measure throughput, latency and CPU time with closed-loop clients
+    /// The format 2 files stay in each data directory as `*.format2`. If the command is interrupted, run it again.
+    Migrate(Migrate),
+    /// Serve the requests of a running deployment over HTTP
     ///
-    /// With several protocols, the first is the original and the others are scaled versions of it. They are measured in
-    /// turn, and compared by measured throughput and by the CPU time of the busiest node.
-    Bench(Bench),
+    /// Each request is `POST /NAME`, with its arguments as a JSON object. `GET /openapi.json` describes them all. The status
+    /// is 200 for a response, 422 for a refusal, 503 if the request was not sent, and 424 if its outcome is unknown.
+    Gateway(Gateway),
 }
 
 /// The output format.
@@ -242,11 +249,11 @@ pub enum Format {
 }
 
 /// Resolves `HOST:PORT`. Prefers IPv4 if the host also has an IPv6 address, because most programs connect over IPv4.
-fn address(text: &str) -> Result<SocketAddr, String> {
+fn address(text: &str) -> anyhow::Result<SocketAddr> {
     let found: Vec<SocketAddr> =
-        text.to_socket_addrs().map_err(|e| format!("expected HOST:PORT ({e})"))?.collect();
+        text.to_socket_addrs().map_err(|e| anyhow!("expected HOST:PORT ({e})"))?.collect();
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
-    first.copied().ok_or_else(|| "this host has no address".into())
+    first.copied().context("this host has no address")
 }
 
 /// The values that `--assume` accepts.

@@ -2,10 +2,10 @@
 //! an original protocol with its scaled versions.
 
 use crate::Protocols;
-use crate::args::{Bench, Format, MOST_CLIENTS, MoreBench};
+use crate::args::{Bench, Format, MOST_CLIENTS};
 use crate::deploy::this_program;
 use crate::deployment::{load as load_deployment, named, shared};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::workload::{Scratch, read_workload};
 use anabranch::control::Control;
 use anabranch::core::count;
@@ -18,6 +18,7 @@ use anabranch_measure::{
     Comparison, Deployed, Gains, Plan, Report, Shape, Share, Sweep, Target, Workload, WorkloadFile,
     comparisons, gain, gains,
 };
+use anyhow::{Context, anyhow, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,61 +28,61 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Runs the subcommand.
-pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
+pub fn run(args: &Bench, protocols: &Protocols) -> Result {
     if !(args.duration > 0.0 && args.duration < 1e6) || args.clients.contains(&0) || args.clients.is_empty() {
-        return Err(CommandError::usage(
+        return Err(usage(
             "`--clients` and `--duration` must be positive, and the duration less than 1000000 seconds",
         ));
     }
     if args.clients.iter().any(|clients| *clients > MOST_CLIENTS as usize) {
-        return Err(CommandError::usage(format!("`--clients` is at most {MOST_CLIENTS}")));
+        return Err(usage(format!("`--clients` is at most {MOST_CLIENTS}")));
     }
     let mut named_protocols = Vec::new();
     for (i, name) in args.protocols.iter().enumerate() {
         if args.protocols[..i].contains(name) {
-            return Err(CommandError::usage(format!("`{name}` is named twice")));
+            return Err(usage(format!("`{name}` is named twice")));
         }
         named_protocols.push(named(protocols, name)?);
     }
-    if more.running && args.deployment.len() != args.protocols.len() {
-        return Err(CommandError::usage("`--running` needs one `--deployment` for each protocol"));
+    if args.running && args.deployment.len() != args.protocols.len() {
+        return Err(usage("`--running` needs one `--deployment` for each protocol"));
     }
     let rules = rules_of(named_protocols[0])?;
-    let workload = more.workload.as_deref().map(|path| read_workload(path, &rules)).transpose()?;
+    let workload = args.workload.as_deref().map(|path| read_workload(path, &rules)).transpose()?;
     let data = Scratch::new(std::env::temp_dir().join(format!("anabranch-bench-{}", std::process::id())));
     let deployments = deployments(args, protocols, &named_protocols, workload.as_ref(), data.path())?;
     let mut running = Vec::new();
     for (protocol, deployment) in named_protocols.into_iter().zip(deployments) {
-        let deployment = match deployment.file.as_deref().filter(|_| more.running) {
+        let deployment = match deployment.file.as_deref().filter(|_| args.running) {
             Some(file) => crate::deployment::running(file, protocols)?.1,
             None => deployment,
         };
-        if more.running
-            && !more.overwrite
+        if args.running
+            && !args.overwrite
             && let Some(holder) = stored_data(protocol, &deployment)
         {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "{holder}, and the benchmark's requests may overwrite it\n  \
                  help: if this deployment is only for measurements, pass `--overwrite`"
             )));
         }
-        running.push(start(args, more, workload.as_ref(), protocol, deployment)?);
+        running.push(start(args, workload.as_ref(), protocol, deployment)?);
     }
     let measured = load(args, &mut running).and_then(|report| {
-        let compares = running.len() > 1 && !more.running;
+        let compares = running.len() > 1 && !args.running;
         Ok((report, compares.then(|| gain(args, &mut running)).transpose()?))
     });
     BAR.get().iter().for_each(|bar| bar.finish_and_clear());
     drop(running);
     let (report, gains) = measured?;
-    let (text, all) = compared(args, &report, if more.running { RUNNING } else { LOCAL }, gains);
+    let (text, all) = compared(args, &report, if args.running { RUNNING } else { LOCAL }, gains);
     show(args, &text, &all)
 }
 
 /// Parses the text that is embedded in a compiled protocol.
 fn rules_of(protocol: &dyn Protocol) -> Result<anabranch_lang::ir::Protocol> {
     let rules = anabranch_lang::parse_str(protocol.text()).protocol;
-    rules.ok_or_else(|| CommandError::failure(format!("the rules of `{}` cannot be read", protocol.name())))
+    rules.ok_or_else(|| anyhow!("the rules of `{}` cannot be read", protocol.name()))
 }
 
 const LOCAL: &str = "
@@ -121,7 +122,7 @@ fn gain(args: &Bench, running: &mut [Deployed]) -> Result<Gains> {
     let sweep = Sweep { clients: args.clients.clone(), rounds: args.rounds, duration };
     eprintln!("measuring the gain on slowed nodes");
     let begin = |step: &str| BAR.get().iter().for_each(|bar| bar.set_message(step.to_owned()));
-    gains(running, &sweep, begin).map_err(failure)
+    Ok(gains(running, &sweep, begin)?)
 }
 
 /// Prints the results, and writes them to `--out` if it is given.
@@ -134,7 +135,7 @@ fn show(args: &Bench, text: &str, all: &Value) -> Result {
         let path = dir.join(format!("{}.json", args.protocols.join("_against_")));
         std::fs::create_dir_all(dir)
             .and_then(|()| std::fs::write(&path, format!("{all:#}")))
-            .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", path.display())))?;
+            .with_context(|| format!("{} cannot be written", path.display()))?;
         eprintln!("written: {}", path.display());
     }
     Ok(Exit::Ok)
@@ -143,14 +144,14 @@ fn show(args: &Bench, text: &str, all: &Value) -> Result {
 /// Starts a deployment or attaches to it, and loads its keys.
 fn start(
     args: &Bench,
-    more: &MoreBench,
+
     file: Option<&WorkloadFile>,
     protocol: &'static dyn Protocol,
     deployment: Deployment,
 ) -> Result<Deployed> {
     let shape = Shape { payload: args.payload, ..Shape::default() };
     let named = |arg: &String| {
-        let wrong = || CommandError::usage(format!("--arg {arg}: write NAME=VALUE"));
+        let wrong = || usage(format!("--arg {arg}: write NAME=VALUE"));
         arg.split_once('=')
             .map(|(name, value)| (name.trim().to_string(), value.to_string()))
             .ok_or_else(wrong)
@@ -162,7 +163,7 @@ fn start(
         Some(file) => file.workload(protocol, &deployment.layout()),
         None => Workload::new(protocol, &deployment.layout(), &mix, &shape),
     };
-    let workload = workload.map_err(|e| CommandError::usage(format!("{}: {e}", protocol.name())))?;
+    let workload = workload.with_context(|| format!("{}", protocol.name())).or_usage()?;
     let sizes: Vec<String> = deployment
         .roles
         .iter()
@@ -179,21 +180,16 @@ fn start(
         );
     }
     let (name, protocol) = (protocol.name(), shared(protocol));
-    let mut target = match more.running {
+    let mut target = match args.running {
         true => Deployed::attach(name, protocol, &deployment, workload),
         // The nodes are not supervised, because a restart would hide a node's exit from the measurement.
         false => {
             Deployed::launch_with(name, protocol, deployment, workload, this_program("node", Format::Text)?)
         }
-    }
-    .map_err(failure)?;
+    }?;
     eprintln!("  sending the setup requests, and loading the keys");
-    target.prepare().map_err(failure)?;
+    target.prepare()?;
     Ok(target)
-}
-
-fn failure(error: std::io::Error) -> CommandError {
-    CommandError::failure(error.to_string())
 }
 
 /// The deployment of each measured protocol: from its `--deployment` file, or else the default.
@@ -213,10 +209,10 @@ fn deployments(
                 path.display(),
                 protocol.name()
             );
-            return Err(CommandError::usage(message));
+            return Err(usage(message));
         };
         if found[at].replace(deployment).is_some() {
-            return Err(CommandError::usage(format!("two deployments of `{}` are given", protocol.name())));
+            return Err(usage(format!("two deployments of `{}` are given", protocol.name())));
         }
     }
     let partitions = partitions(&args.partitions, measured)?;
@@ -251,9 +247,7 @@ fn partitions(texts: &[String], protocols: &[&'static dyn Protocol]) -> Result<V
             None => (None, text.as_str()),
         };
         let n: u32 = n.trim().parse().ok().filter(|n| (1..=1000).contains(n)).ok_or_else(|| {
-            CommandError::usage(format!(
-                "{text:?} is not a valid number of partitions\n  help: write `3` or `ender=3`"
-            ))
+            usage(format!("{text:?} is not a valid number of partitions\n  help: write `3` or `ender=3`"))
         })?;
         if let Some(role) = &role {
             let partitioned = |p: &&'static dyn Protocol| {
@@ -261,7 +255,7 @@ fn partitions(texts: &[String], protocols: &[&'static dyn Protocol]) -> Result<V
                 at.is_some_and(|at| p.role_infos()[at].partitioned)
             };
             if !protocols.iter().any(partitioned) {
-                return Err(CommandError::usage(format!("no protocol has a partitioned role `{role}`")));
+                return Err(usage(format!("no protocol has a partitioned role `{role}`")));
             }
         }
         out.push((role, n));
@@ -305,7 +299,7 @@ fn default_deployment(
         return Ok(deployment);
     }
     let message = format!("{}\n  help: set the node counts with --deployment FILE", problems.join("\n"));
-    Err(CommandError::usage(message))
+    Err(usage(message))
 }
 
 /// The progress bar. It is a static because measurements take a plain function as their callback.
@@ -354,21 +348,18 @@ fn load(args: &Bench, running: &mut [Deployed]) -> Result<Report> {
         let target = &mut running[at];
         let name = format!("{number}. {}, {}", target.name(), count(clients, "client"));
         BAR.get().iter().for_each(|bar| bar.set_message(name.clone()));
-        let run = report.runs.push_mut(measure(target, clients, &plan).map_err(failure)?);
+        let run = report.runs.push_mut(measure(target, clients, &plan)?);
         let failed = run.refused + run.unknown;
         if run.operations == 0 {
-            let message = format!(
-                "no request to `{}` completed within `--duration`, so there is nothing to measure",
+            bail!(
+                "no request to `{}` completed within `--duration`, so there is nothing to measure\n  \
+                 help: measure for longer, and check the nodes' logs",
                 run.target
             );
-            return Err(CommandError::failure(
-                message + "\n  help: measure for longer, and check the nodes' logs",
-            ));
         }
         if 2 * failed > run.operations {
             let (name, answered) = (&run.target, run.operations - failed);
-            let message = mostly_failed(name, answered, run.refused, run.unknown);
-            return Err(CommandError::failure(message));
+            bail!(mostly_failed(name, answered, run.refused, run.unknown));
         }
         let tell = || eprintln!("{name}: {:.0} op/s", run.throughput);
         BAR.get().map_or_else(tell, |bar| bar.suspend(tell));

@@ -4,7 +4,7 @@ use crate::Protocols;
 use crate::args::{Call, Format};
 use crate::deploy::runtime;
 use crate::deployment::running;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result, usage};
 use anabranch::client::{CallError, Client, ConnectError};
 use anabranch::core::count;
 use anabranch::core::data::Schema;
@@ -24,7 +24,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         None => {}
     }
     let timeout = parse_duration(&args.timeout).ok_or_else(|| {
-        CommandError::usage(format!("{:?} is not a duration\n  help: write it as 500ms or 5s", args.timeout))
+        usage(format!("{:?} is not a duration\n  help: write it as 500ms or 5s", args.timeout))
     })?;
     let requests = protocol.requests();
     let info = requests.iter().find(|r| r.name == args.request).ok_or_else(|| {
@@ -35,27 +35,27 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
             args.request,
             all.join(", ")
         );
-        CommandError::usage(message)
+        usage(message)
     })?;
     let values = arguments(protocol, info, &args.args)?;
     if args.at.is_some() && info.by.is_some() {
         let text = format!("`{}` is routed by its key, so `--at` cannot choose the instance", info.name);
-        return Err(CommandError::usage(text));
+        return Err(usage(text));
     }
     let own = Value::Addr(info.role, args.at.unwrap_or(0));
     for value in values.iter().chain([&own]) {
-        deployment.layout().has_all(value, protocol.roles()).map_err(CommandError::usage)?;
+        deployment.layout().has_all(value, protocol.roles()).or_usage()?;
     }
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         let (began, patience) = (Instant::now(), Duration::from_millis(timeout));
         let mut client = match Client::connect_within(protocol, &deployment, patience).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
-                return Ok(Err(CallError::NotSent(format!(
+                return anyhow::Ok(Err(CallError::NotSent(format!(
                     "too few nodes are up to serve any request; for example, {error}"
                 ))));
             }
-            client => client.map_err(|e| CommandError::failure(e.to_string()))?,
+            client => client?,
         };
         if let Some(instance) = args.at {
             client = client.at(instance);
@@ -77,14 +77,11 @@ fn arguments(protocol: &dyn Protocol, info: &RequestInfo, texts: &[String]) -> R
     if texts.len() != info.args.len() {
         let takes = count(info.args.len(), "argument");
         let message = format!("{} takes {takes}, not {}", signature(protocol, info), texts.len());
-        return Err(CommandError::usage(message));
+        return Err(usage(message));
     }
     let parse = |((name, schema), text): (&(&str, Schema), &String)| {
         schema.parse(text, protocol.roles()).map_err(|e| {
-            CommandError::usage(format!(
-                "argument `{name}: {}`: {e}\n  {text}",
-                schema.named(protocol.roles())
-            ))
+            usage(format!("argument `{name}: {}`: {e}\n  {text}", schema.named(protocol.roles())))
         })
     };
     info.args.iter().zip(texts).map(parse).collect()

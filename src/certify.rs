@@ -8,16 +8,16 @@
 use crate::Protocols;
 use crate::args::Certify;
 use crate::deployment::load;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
 use anabranch::deploy::certificate_name;
+use anyhow::Context;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, absolute};
 use std::time::{Duration, SystemTime};
 
@@ -31,12 +31,13 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
     let folder = args.out.as_ref().or(deployment.tls.as_ref()).unwrap_or(&beside);
     let made = fs::create_dir_all(folder)
         .and_then(|()| anabranch::private::ignore_in_git(folder, &["*.key", "*.pem"]));
-    made.map_err(|e| failed(folder, &e))?;
+    made.with_context(|| folder.display().to_string())?;
     let authority = authority(folder)?;
     let holders = deployment.certificate_holders();
     for holder in &holders {
         let node = deployment.find_seat(holder).is_some();
-        let text = certificate(&authority, holder, node, args.days).map_err(|e| failed(folder, &e))?;
+        let text =
+            certificate(&authority, holder, node, args.days).with_context(|| folder.display().to_string())?;
         write(&folder.join(format!("{holder}.pem")), &text)?;
     }
     println!(
@@ -63,8 +64,8 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     let (shown, secret) = (folder.join("authority.pem"), folder.join("authority.key"));
     let key = match (shown.exists(), secret.exists()) {
         (_, true) => {
-            let text = fs::read_to_string(&secret).map_err(|e| failed(&secret, &e))?;
-            KeyPair::from_pem(&text).map_err(|e| failed(&secret, &e))?
+            let text = fs::read_to_string(&secret).with_context(|| secret.display().to_string())?;
+            KeyPair::from_pem(&text).with_context(|| secret.display().to_string())?
         }
         (true, false) => {
             let message = format!(
@@ -73,37 +74,38 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
                 secret.display(),
                 shown.display()
             );
-            return Err(CommandError::usage(message));
+            return Err(usage(message));
         }
         (false, false) => {
-            let key = generate_key().map_err(|e| failed(&secret, &e))?;
+            let key = generate_key().with_context(|| secret.display().to_string())?;
             write(&secret, &key.serialize_pem())?;
             key
         }
     };
     let mut params = CertificateParams::default();
     // A unique name makes it possible to recognize certificates of other authorities immediately.
-    let id: String = key.public_key_raw()[1..9].iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(&key.public_key_raw()[1..9]);
     let own = format!("anabranch authority {id}");
     params.distinguished_name = name(&own);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     valid_for(&mut params, AUTHORITY_DAYS);
     if !shown.exists() {
-        write(&shown, &params.self_signed(&key).map_err(|e| failed(&shown, &e))?.pem())?;
+        write(&shown, &params.self_signed(&key).with_context(|| shown.display().to_string())?.pem())?;
     }
     // During a rotation of the authority, the file holds two certificates.
-    let mut trusted = CertificateDer::pem_file_iter(&shown).map_err(|e| failed(&shown, &e))?.flatten();
+    let mut trusted =
+        CertificateDer::pem_file_iter(&shown).with_context(|| shown.display().to_string())?.flatten();
     let has = |certificate: &[u8], part: &[u8]| certificate.windows(part.len()).any(|bytes| bytes == part);
     let Some(certificate) = trusted.find(|certificate| has(certificate, key.public_key_raw())) else {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "{} is not the key of {}, so its certificates would be rejected; nothing was changed\n  help: restore the matching key",
             secret.display(),
             shown.display()
         )));
     };
     if !has(&certificate, own.as_bytes()) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "{} was not created by `anabranch certify`, which signs only for its own authorities\n  \
              help: issue the certificates with the tool that created this authority",
             shown.display()
@@ -146,17 +148,15 @@ fn valid_for(params: &mut CertificateParams, days: u32) {
 
 /// Atomically writes a file that only its owner may read.
 fn write(path: &Path, text: &str) -> Result<()> {
-    let fresh = path.with_added_extension("new");
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(&fresh);
-    file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
-        .and_then(|()| fs::rename(&fresh, path))
-        .and_then(|()| anabranch::storage::sync_directories(path))
-        .map_err(|e| failed(path, &e))
-}
-
-fn failed(path: &Path, error: &dyn std::fmt::Display) -> CommandError {
-    CommandError::failure(format!("{}: {error}", path.display()))
+    let replace = || -> std::io::Result<()> {
+        // A temporary file has mode 600.
+        let mut file = tempfile::NamedTempFile::new_in(path.with_file_name("."))?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        anabranch::storage::sync_directories(path)
+    };
+    replace().with_context(|| path.display().to_string())
 }
 
 /// P-256 is as strong as the key exchange, and far cheaper than the library's default, P-384. A group that restarts

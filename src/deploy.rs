@@ -5,12 +5,13 @@ pub(crate) mod warnings;
 use crate::Protocols;
 use crate::args::{Deploy, Format};
 use crate::deployment::{enter_environment, installation, load, nodes as find, shared};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result};
 use crate::target;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Running};
 use anabranch::launch::{Event, LaunchOptions, Progress, Supervised};
 use anabranch::logs::{self, Stream};
+use anyhow::{Context, anyhow, bail};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
@@ -27,8 +28,7 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Options that start this program as a node, with the subcommand `verb`, which must know the protocol.
 pub(crate) fn this_program(verb: &str, log: Format) -> Result<LaunchOptions> {
     let log = if log == Format::Json { "json" } else { "text" };
-    LaunchOptions::this_program(&[verb, "--launched", "--log", log])
-        .map_err(|e| CommandError::failure(format!("this program cannot be found: {e}")))
+    LaunchOptions::this_program(&[verb, "--launched", "--log", log]).context("this program cannot be found")
 }
 
 /// Runs the subcommand until SIGINT or SIGTERM.
@@ -59,10 +59,10 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     let held = File::open(&args.deployment).ok().filter(|_| chosen.is_empty());
     if held.as_ref().is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
         let file = args.deployment.display();
-        return Err(CommandError::failure(format!(
+        bail!(
             "another `deploy` is already running {file}\n  \
              help: `anabranch status {file}` shows its nodes; to run a second deployment, copy the file"
-        )));
+        );
     }
     let (protocol, options) = (shared(protocol), this_program("node", args.log)?);
     let report = Report::new(args.format, &args.deployment, &deployment, &chosen);
@@ -70,7 +70,7 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         false => Supervised::some(protocol, deployment, options, &chosen),
         true => Supervised::new(protocol, deployment, options),
     };
-    let nodes = nodes.map_err(|e| CommandError::usage(e.to_string()))?;
+    let nodes = nodes.or_usage()?;
     keep_all(vec![(nodes, report)], &mut |_, _| {})
 }
 
@@ -81,7 +81,7 @@ fn check(protocol: &dyn Protocol, deployment: &Deployment) -> Result {
         format!("{}{error}", node.map_or(String::new(), |node| node + ": "))
     };
     if !problems.is_empty() {
-        return Err(CommandError::failure(Vec::from_iter(problems.into_iter().map(line)).join("\n")));
+        bail!(Vec::from_iter(problems.into_iter().map(line)).join("\n"));
     }
     match anabranch::founders(protocol, deployment)
         .into_iter()
@@ -125,13 +125,12 @@ pub(crate) fn keep_all(
         unclean.extend(ended.iter().filter(|e| !e.orderly).map(|e| format!("{}: {}", e.name, e.how)));
     }
     logs::flush();
-    if unclean.is_empty() { Ok(Exit::Ok) } else { Err(CommandError::failure(unclean.join("\n"))) }
+    if unclean.is_empty() { Ok(Exit::Ok) } else { Err(anyhow!(unclean.join("\n"))) }
 }
 
 /// A single-threaded Tokio runtime, for subcommands that connect to nodes.
 pub(crate) fn runtime() -> Result<Runtime> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|e| CommandError::failure(e.to_string()))
+    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
 /// Calls `turn` repeatedly until SIGINT or SIGTERM.
@@ -153,8 +152,8 @@ pub(crate) struct Stop {
 impl Stop {
     pub fn new(runtime: &tokio::runtime::Handle) -> Result<Stop> {
         let _inside = runtime.enter();
-        let listen = |kind| signal(kind).map_err(|e| CommandError::failure(e.to_string()));
-        Ok(Stop { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+
+        Ok(Stop { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
     async fn within(&mut self, time: Duration) -> bool {
         tokio::time::timeout(time, self.come()).await.is_ok()

@@ -1,9 +1,10 @@
 //! Deployment files and the protocols that they name.
 
 use crate::Protocols;
-use crate::exit::{CommandError, Result};
+use crate::exit::{OrUsage, Result, usage};
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::{DeployErrors, Deployment, Installation};
+use anabranch::deploy::{Deployment, DeploymentFile, Installation};
+use anyhow::{Context, bail};
 use std::fs::{File, TryLockError};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,7 @@ use std::sync::Arc;
 
 /// Reads a file as text.
 pub fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path)
-        .map_err(|e| CommandError::failure(format!("{} cannot be read: {e}", path.display())))
+    std::fs::read_to_string(path).with_context(|| format!("{} cannot be read", path.display()))
 }
 
 /// Wraps a static protocol in the `Arc` that the runtime expects.
@@ -35,7 +35,7 @@ pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol>
                 format!("available protocols: {}; in your own crate, use `cargo anabranch`", all.join(", "))
             }
         };
-        CommandError::usage(format!("this program has no protocol `{name}`\n  help: {help}"))
+        usage(format!("this program has no protocol `{name}`\n  help: {help}"))
     })
 }
 
@@ -57,30 +57,37 @@ pub fn has_program(path: &Path) -> bool {
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
+/// Reads the deployment file for `path`, and checks only its syntax.
+pub fn read_file(path: &Path) -> Result<DeploymentFile> {
+    let path = &file_of(path);
+    DeploymentFile::parse(path, &read(path)?).or_usage()
+}
+
 /// Reads a deployment file, and finds the protocol of this program that it names.
 pub fn load(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
-    let path = &file_of(path);
-    let protocol = protocol_of(path, protocols)?;
-    Ok((protocol, Deployment::load(path, protocol).map_err(invalid)?))
+    resolve(&read_file(path)?, protocols)
+}
+
+/// Like [`load`] for a file that has been read.
+pub fn resolve(file: &DeploymentFile, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
+    let protocol = protocol_of(file, protocols)?;
+    Ok((protocol, file.resolve(protocol).or_usage()?))
 }
 
 /// Like [`load`] for a running deployment, with the addresses at which its nodes currently run.
 pub fn running(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
-    let (folder, path) = (path, &file_of(path));
-    if folder.is_dir() && path.is_file() && !has_program(folder) {
+    if path.is_dir() && file_of(path).is_file() && !has_program(path) {
         let help = "start the program, and pass its own data directory, not a copy";
-        let message =
-            format!("no running program uses the data directory {}\n  help: {help}", folder.display());
-        return Err(CommandError::failure(message));
+        bail!("no running program uses the data directory {}\n  help: {help}", path.display());
     }
-    let protocol = protocol_of(path, protocols)?;
-    Ok((protocol, Deployment::load_running(path, protocol).map_err(invalid)?))
+    let file = read_file(path)?;
+    let protocol = protocol_of(&file, protocols)?;
+    Ok((protocol, file.resolve_running(protocol).or_usage()?))
 }
 
 /// Reads the installation settings of a deployment file.
 pub(crate) fn installation(path: &Path) -> Result<Installation> {
-    let path = &file_of(path);
-    Installation::parse(path, &read(path)?).map_err(invalid)
+    read_file(path)?.installation().or_usage()
 }
 
 /// Sets the variables of the file's `[environment]` that this process lacks, by executing the program again. A process
@@ -91,32 +98,22 @@ pub(crate) fn enter_environment(path: &Path) -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    let failed = |error| {
-        CommandError::failure(format!("this program cannot be started with its `[environment]`: {error}"))
-    };
+    let failed = "this program cannot be started with its `[environment]`";
     let mut words = std::env::args_os();
-    let mut command = std::process::Command::new(std::env::current_exe().map_err(failed)?);
-    Err(failed(command.arg0(words.next().unwrap_or_default()).args(words).envs(missing).exec()))
+    let mut command = std::process::Command::new(std::env::current_exe().context(failed)?);
+    Err(command.arg0(words.next().unwrap_or_default()).args(words).envs(missing).exec()).context(failed)
 }
 
-fn protocol_of(path: &Path, protocols: &Protocols) -> Result<&'static dyn Protocol> {
-    let text = read(path)?;
-    let table: Option<toml::Table> = text.parse().ok();
-    match table.as_ref().and_then(|t| t.get("protocol")).and_then(|name| name.as_str()) {
-        Some(name) => named(protocols, name).map_err(|error| {
-            let line = text.lines().position(|l| l.trim_start().starts_with("protocol")).map_or(1, |i| i + 1);
-            CommandError { message: format!("{}:{line}: {}", path.display(), error.message), ..error }
-        }),
+fn protocol_of(file: &DeploymentFile, protocols: &Protocols) -> Result<&'static dyn Protocol> {
+    match file.protocol_name() {
+        Some(name) => named(protocols, name)
+            .with_context(|| format!("{}:{}", file.path().display(), file.line(&["protocol"]).unwrap_or(1))),
         // Use any protocol: the full parse then reports the error in the file, with its line.
         None => match protocols {
             [first, ..] => Ok(*first),
-            [] => Err(CommandError::usage("this program has no protocols")),
+            [] => Err(usage("this program has no protocols")),
         },
     }
-}
-
-fn invalid(errors: DeployErrors) -> CommandError {
-    CommandError::usage(errors.to_string())
 }
 
 /// The node called `name`, or all nodes if `name` is `None`.
@@ -130,7 +127,7 @@ pub fn nodes(deployment: &Deployment, name: Option<&str>) -> Result<Vec<NodeInde
                 let all: Vec<String> =
                     (0..layout.nodes()).map(|i| deployment.node_name(NodeIndex(i))).collect();
                 let message = format!("there is no node `{name}`\n  help: the nodes are {}", all.join(", "));
-                Err(CommandError::usage(message))
+                Err(usage(message))
             }
         },
     }

@@ -3,7 +3,7 @@
 
 use crate::args::{Explain, Format};
 use crate::check::{diagnostic_json, render_diagnostic};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
 use crate::source;
 use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::cohash::find_keys;
@@ -31,7 +31,7 @@ pub fn run(args: &Explain) -> Result {
             let keys: Vec<String> = keys.flat_map(|c| [c.key].into_iter().chain(c.also)).collect();
             let help =
                 if keys.is_empty() { String::new() } else { format!("\n  help: try {}", keys.join(", ")) };
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "`{key}` is not a column that can serve as a partition key here{help}"
             )));
         }
@@ -65,10 +65,7 @@ pub fn run(args: &Explain) -> Result {
                 .map(|a| json!({ "title": a.title, "how": a.how, "caution": a.caution, "step": a.step }));
             let document =
                 json!({ "protocol": p.name, "roles": all, "alternatives": Vec::from_iter(others) });
-            println!(
-                "{}",
-                serde_json::to_string_pretty(&document).map_err(|e| CommandError::failure(e.to_string()))?
-            );
+            println!("{}", serde_json::to_string_pretty(&document)?);
         }
     }
     Ok(Exit::Ok)
@@ -84,7 +81,7 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
             let names: Vec<&str> = p.roles.iter().map(|r| r.name.as_str()).collect();
             let message =
                 format!("`{}` has no role `{name}`\n  help: the roles are {}", p.name, names.join(", "));
-            Err(CommandError::usage(message))
+            Err(usage(message))
         }
     }
 }

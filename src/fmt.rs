@@ -1,8 +1,9 @@
 //! `anabranch fmt`: formats `protocol!` blocks and module files.
 
 use crate::args::Fmt;
-use crate::exit::{CommandError, Exit, Result, print};
+use crate::exit::{Exit, Result, print};
 use crate::source;
+use anyhow::Context;
 use std::io::Read;
 use std::path::Path;
 
@@ -28,8 +29,7 @@ pub fn run(args: &Fmt) -> Result {
         if args.check {
             println!("{}", file.display());
         } else if !wrong {
-            std::fs::write(file, text)
-                .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", file.display())))?;
+            std::fs::write(file, text).with_context(|| format!("{} cannot be written", file.display()))?;
         }
     }
     Ok(if wrong || (args.check && !changed.is_empty()) { Exit::Violation } else { Exit::Ok })
@@ -37,9 +37,7 @@ pub fn run(args: &Fmt) -> Result {
 
 fn standard_input(args: &Fmt) -> Result {
     let mut text = String::new();
-    std::io::stdin()
-        .read_to_string(&mut text)
-        .map_err(|e| CommandError::failure(format!("standard input cannot be read: {e}")))?;
+    std::io::stdin().read_to_string(&mut text).context("standard input cannot be read")?;
     match format(&text) {
         Ok(new) if args.check => Ok(if new == text { Exit::Ok } else { Exit::Violation }),
         Ok(new) => {

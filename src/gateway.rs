@@ -5,11 +5,10 @@ mod openapi;
 mod outcome;
 
 use crate::Protocols;
-use crate::args::Gateway;
+use crate::args::{Gateway, HttpAccess};
 use crate::deploy::{Stop, runtime};
 use crate::deployment::{installation, running, token_file};
-use crate::exit::{CommandError, Exit, Result};
-use crate::http_flags::{self, Defaults};
+use crate::exit::{Exit, Result, describe, usage};
 use anabranch::client::CallError;
 use anabranch::core::data::Schema;
 use anabranch::core::node::{Layout, Protocol, RequestInfo};
@@ -18,8 +17,8 @@ use anabranch::core::wire::{Reader, WireError};
 use anabranch::deploy::parse_duration;
 use anabranch::json::{BytesEncoding, Format};
 use anabranch_http::Answer;
+use anyhow::{Context, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use clap::ArgMatches;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONTENT_ENCODING, HeaderValue};
 use hyper::{Method, Request, StatusCode};
@@ -41,50 +40,51 @@ const BASE64: BytesEncoding = BytesEncoding {
 };
 
 /// Runs the subcommand until SIGINT or SIGTERM.
-pub fn run(args: &Gateway, flags: &ArgMatches, protocols: &Protocols) -> Result {
+pub fn run(args: &Gateway, protocols: &Protocols) -> Result {
     let (protocol, deployment) = running(&args.deployment, protocols)?;
     let settings = installation(&args.deployment)?.gateway;
     let timeout = parse_duration(&args.timeout).ok_or_else(|| {
-        CommandError::usage(format!("{:?} is not a duration\n  help: write it as 500ms or 5s", args.timeout))
+        usage(format!("{:?} is not a duration\n  help: write it as 500ms or 5s", args.timeout))
     })?;
     let address = match (args.http, &settings) {
         (Some(address), _) => address,
         (None, Some(settings)) => deployment.server_address(&settings.listen).ok_or_else(|| {
-            CommandError::usage(format!("`listen` of `[gateway]`, {}, does not resolve", settings.listen))
+            usage(format!("`listen` of `[gateway]`, {}, does not resolve", settings.listen))
         })?,
         (None, None) => {
             let help =
                 "pass `--http 127.0.0.1:8080`, or set `listen` under `[gateway]` in the deployment file";
-            return Err(CommandError::usage(format!("the gateway has no address\n  help: {help}")));
+            return Err(usage(format!("the gateway has no address\n  help: {help}")));
         }
     };
     let (settings, timeout) = (settings.unwrap_or_default(), Duration::from_millis(timeout));
     let beside = |file: Option<PathBuf>| Some(args.deployment.with_file_name("").join(file?));
-    let defaults = Defaults {
-        token_file: beside(settings.token_file),
-        last_token_file: Some(token_file(&args.deployment, &deployment))
-            .filter(|it| it.exists() && !settings.insecure),
-        tls_cert: beside(settings.tls_cert),
-        tls_key: beside(settings.tls_key),
-        insecure: settings.insecure,
+    let options = HttpAccess {
+        token_file: args.access.token_file.clone().or(beside(settings.token_file)),
+        tls_cert: args.access.tls_cert.clone().or(beside(settings.tls_cert)),
+        tls_key: args.access.tls_key.clone().or(beside(settings.tls_key)),
+        insecure: args.access.insecure || settings.insecure,
     };
-    let access = http_flags::access(flags, address, defaults)?.with_errors(error);
+    let generated =
+        Some(token_file(&args.deployment, &deployment)).filter(|file| file.exists() && !settings.insecure);
+    let access = options.for_server(address, generated.as_deref())?.with_errors(error);
     crate::node::start_logs(args.log)?;
     anabranch::raise_file_limit();
 
     let runtime = runtime()?;
     let mut stop = Stop::new(runtime.handle())?;
     runtime.block_on(async {
-        let failed =
-            |error| CommandError::failure(format!("the gateway cannot listen at {address}: {error}"));
-        let listener = anabranch::listen_at(address).map_err(failed)?;
-        let listener =
-            listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)).map_err(failed)?;
+        let failed = || format!("the gateway cannot listen at {address}");
+        let listener = anabranch::listen_at(address).with_context(failed)?;
+        let listener = listener
+            .set_nonblocking(true)
+            .and_then(|()| TcpListener::from_std(listener))
+            .with_context(failed)?;
         println!(
             "serving {} at {}://{}/",
             protocol.name(),
             access.scheme(),
-            listener.local_addr().map_err(failed)?
+            listener.local_addr().with_context(failed)?
         );
         let most_bytes = deployment.limits.frame_bytes;
         let server = Arc::new(Server {
@@ -133,8 +133,8 @@ impl Server {
             (&Method::POST, Some(info)) => {
                 match text(&request).map(|text| self.format().read_columns(&info.args, text)) {
                     Ok(Ok(arguments)) => self.call(info, arguments.into()).await,
-                    Ok(Err(why)) => error(StatusCode::BAD_REQUEST, &why),
-                    Err(why) => error(StatusCode::UNSUPPORTED_MEDIA_TYPE, &why),
+                    Ok(Err(why)) => error(StatusCode::BAD_REQUEST, &why.to_string()),
+                    Err(why) => error(StatusCode::UNSUPPORTED_MEDIA_TYPE, &why.to_string()),
                 }
             }
             (_, Some(_)) => {
@@ -157,7 +157,7 @@ impl Server {
     async fn call(&self, info: &RequestInfo, arguments: anabranch::Bytes) -> Answer {
         let client = match self.nodes.client(self.timeout).await {
             Ok(client) => client,
-            Err(why) => return error(NOT_SENT, &why),
+            Err(why) => return error(NOT_SENT, &describe(&why)),
         };
         let mut json = String::new();
         let written = match client.call_raw(info.tag, arguments.clone(), route(info, &arguments)).await {
@@ -189,21 +189,21 @@ fn route(info: &RequestInfo, arguments: &[u8]) -> Option<u64> {
 }
 
 /// The body without a byte order mark, or why it is not UTF-8.
-fn text(request: &Request<Bytes>) -> std::result::Result<&str, String> {
+fn text(request: &Request<Bytes>) -> Result<&str> {
     let body = request.body();
     if let Some(encoding) = request.headers().get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity")
     {
-        return Err(format!("the body has the encoding {encoding:?}: send it uncompressed"));
+        bail!("the body has the encoding {encoding:?}: send it uncompressed");
     }
     match body[..] {
         [] => Ok("{}"),
-        [0x1f, 0x8b, ..] => Err("the body is compressed with gzip: send it uncompressed".into()),
+        [0x1f, 0x8b, ..] => bail!("the body is compressed with gzip: send it uncompressed"),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
-            Err("the body is in UTF-16 or UTF-32: send UTF-8".into())
+            bail!("the body is in UTF-16 or UTF-32: send UTF-8")
         }
         _ => match str::from_utf8(body) {
             Ok(text) => Ok(text.strip_prefix(BOM).unwrap_or(text)),
-            Err(why) => Err(format!("byte {} of the body is not UTF-8: send UTF-8", why.valid_up_to())),
+            Err(why) => bail!("byte {} of the body is not UTF-8: send UTF-8", why.valid_up_to()),
         },
     }
 }

@@ -3,7 +3,7 @@
 pub(crate) mod dataflow;
 
 use crate::args::{Graph, GraphFormat};
-use crate::exit::{CommandError, Exit, Result, print};
+use crate::exit::{Exit, Result, print, usage};
 use crate::source;
 
 /// Runs the subcommand.
@@ -18,7 +18,7 @@ pub fn run(args: &Graph) -> Result {
         (None, Some("dot" | "gv")) => GraphFormat::Dot,
         (None, Some("mmd" | "mermaid")) => GraphFormat::Mermaid,
         (None, Some(other)) => {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "unknown image format `.{other}`\n  help: use `.svg`, `.dot` or `.mmd`, or pass `--format`"
             )));
         }

@@ -3,12 +3,13 @@
 use crate::Protocols;
 use crate::args::Init;
 use crate::deployment::{load, nodes};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
 use anabranch::Refusal;
 use anabranch::client::ConnectError;
 use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
+use anyhow::bail;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
         None => true,
     };
     if !deployment.present_nodes().iter().chain(&named).any(is_here) {
-        return Err(CommandError::usage(
+        return Err(usage(
             "no node has an address of this machine\n  help: name the nodes that will run here",
         ));
     }
@@ -35,14 +36,13 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
         format!("{} has already run in {}", deployment.node_name(*node), deployment.data_dir.display())
     });
     if let Some(why) = here.or_else(|| objection(protocol, &deployment, &names)) {
-        return Err(CommandError::failure(format!(
+        bail!(
             "{why}; nothing was changed\n  \
              help: `init` is only for a first start. For a node that has lost its data, run `anabranch replace`; for \
              more shards or partitions, `anabranch rescale`; for a new role, name only its nodes"
-        )));
+        );
     }
-    anabranch::found(protocol, &deployment, &new)
-        .map_err(|error| CommandError::failure(error.to_string()))?;
+    anabranch::found(protocol, &deployment, &new)?;
     match names.is_empty() {
         true => println!("no node of this machine needs `init`"),
         false => println!("{} may start with empty state", names.join(", ")),

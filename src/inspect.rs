@@ -3,7 +3,8 @@
 use crate::Protocols;
 use crate::args::{Format, Inspect};
 use crate::deployment::{nodes, running};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
+use crate::table;
 use anabranch::control::{Control, QueryError};
 use anabranch::core::count;
 use anabranch::core::data::Schema;
@@ -77,16 +78,17 @@ fn describe(stats: &NodeStats) -> String {
     );
     stats.health_problems().iter().for_each(|trouble| out += &format!("  ! {}\n", trouble.text));
     let counters = serde_json::to_value(&stats.counters).expect("counters are plain data");
+    let mut rows = Vec::new();
     for (name, value) in counters.as_object().into_iter().flatten() {
         let text = match value {
             serde_json::Value::String(text) => text.clone(),
             other => other.to_string(),
         };
         if !text.is_empty() && text != "0" && text != "[]" {
-            out += &format!("  {name:<16} {text}\n");
+            rows.push(vec![name.clone(), text]);
         }
     }
-    out
+    out + &table::columns(&rows)
 }
 
 fn rows(
@@ -107,10 +109,10 @@ fn rows(
         let role = protocol.roles()[usize::from(role)];
         let all = if all.is_empty() { "none".into() } else { all.join(", ") };
         let message = format!("`{role}` has no table or view `{table}`\n  help: its tables and views: {all}");
-        return Err(CommandError::usage(message));
+        return Err(usage(message));
     };
     if info.ghost {
-        return Err(CommandError::usage(format!("`{table}` is a ghost: only `verify` keeps its rows")));
+        return Err(usage(format!("`{table}` is a ghost: only `verify` keeps its rows")));
     }
     let found = connect(protocol, deployment, node).and_then(|mut c| c.rows(table));
     let rows = match found {
@@ -146,32 +148,5 @@ fn aligned(columns: &[(&'static str, Schema)], rows: &[Value], roles: &[&str]) -
         let Value::Tuple(items) = row else { continue };
         lines.push(columns.iter().zip(items.iter()).map(|((_, s), v)| s.print(v, roles)).collect());
     }
-    self::columns(&lines)
-}
-
-/// The maximum column width. A longer cell shifts the following cells of its own line only.
-const WIDEST: usize = 80;
-
-/// Aligns lines of cells in columns. A line may have fewer cells than the others.
-pub fn columns(lines: &[Vec<String>]) -> String {
-    // Escape control characters, so that untrusted data cannot move the cursor.
-    let plain = |cell: &String| {
-        let mut text = String::with_capacity(cell.len());
-        cell.chars()
-            .for_each(|c| if c.is_control() { text.extend(c.escape_default()) } else { text.push(c) });
-        text
-    };
-    let lines: Vec<Vec<String>> = lines.iter().map(|line| line.iter().map(plain).collect()).collect();
-    let mut widths: Vec<usize> = Vec::new();
-    for line in &lines {
-        widths.resize(widths.len().max(line.len()), 0);
-        let cells = line.iter().map(|cell| cell.chars().count());
-        widths.iter_mut().zip(cells).for_each(|(width, cell)| *width = cell.min(WIDEST).max(*width));
-    }
-    let mut out = String::new();
-    for line in &lines {
-        let cells: Vec<String> = line.iter().zip(&widths).map(|(cell, w)| format!("{cell:<w$}")).collect();
-        out += &format!("  {}\n", cells.join("  ").trim_end());
-    }
-    out
+    table::columns(&lines)
 }

@@ -4,10 +4,10 @@ mod directory;
 mod members;
 
 use crate::Protocols;
-use crate::args::{Format, Kv, KvCommand, KvFile, MoreKv, Replace};
+use crate::args::{Format, Kv, KvCommand, KvFile, Replace};
 use crate::deploy::{keep_all, until_stopped};
 use crate::deployment::{running, shared};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result, describe, usage};
 use crate::node;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{Deployment, Durability};
@@ -17,6 +17,7 @@ use anabranch::storage::sync_directories;
 use anabranch_kv::backup::Store;
 use anabranch_kv::edge;
 use anabranch_kv::session::Order;
+use anyhow::{Context, anyhow};
 use directory::{
     CLUSTER, DEPLOYMENT, FIRST_NODE, check_not_running, claim, has_nodes, hold, hold_ports, keep, options,
     stored_options, write_deployment_file,
@@ -30,12 +31,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Runs the subcommand. A store serves until SIGINT or SIGTERM.
-pub fn run(args: &Kv, more: &MoreKv) -> Result {
+pub fn run(args: &Kv) -> Result {
     let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
     match &args.verb {
         // A user who types `backup` instead of `restore` would otherwise overwrite the backup just when it is needed.
         Some(KvCommand::Backup { of, force: false }) if of.file.exists() => {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "{} already exists\n  help: pass `--force` to overwrite it",
                 of.file.display()
             )));
@@ -68,7 +69,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         protocol,
         durable: args.dir.is_some(),
         password: password(args.password_file.as_ref())?.map(Arc::from),
-        order: if more.order.as_deref() == Some("shard") { Order::Shard } else { Order::Connection },
+        order: if args.order.as_deref() == Some("shard") { Order::Shard } else { Order::Connection },
         // A store's own directory has its list of shards.
         reassign: args.reassign || args.deployment.is_empty(),
         format: args.format,
@@ -80,14 +81,14 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
             (edge.protocol, edge.durable) = (protocol, deployment.durability != Durability::Off);
             if deployment.limits.frame_bytes < edge::FRAME_BYTES {
                 let (file, least) = (file.display(), edge::FRAME_BYTES);
-                return Err(CommandError::usage(format!(
+                return Err(usage(format!(
                     "{file}: `frame_bytes` must be at least {least} to hold a batch of commands"
                 )));
             }
             groups.push(deployment);
         }
         if groups.iter().any(|group| group.protocol != edge.protocol.name()) {
-            return Err(CommandError::usage("all shards must use the same protocol"));
+            return Err(usage("all shards must use the same protocol"));
         }
         check_shard_order(&args.deployment, &groups)?;
         edge.open(groups)?;
@@ -98,9 +99,8 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         // A node that restarted without its state would forget its promises, so all nodes run in this process and exit
         // together.
         let start = |deployment| LocalCluster::start(shared(protocol), deployment);
-        let clusters: std::result::Result<Vec<LocalCluster>, _> =
-            deployments(args).into_iter().map(start).collect();
-        let clusters = clusters.map_err(|error| CommandError::failure(error.to_string()))?;
+        let clusters =
+            deployments(args).into_iter().map(start).collect::<std::result::Result<Vec<_>, _>>()?;
         edge.open(clusters.iter().map(|cluster| cluster.deployment().clone()).collect())?;
         until_stopped(|| std::thread::sleep(Duration::from_millis(100)))?;
         for cluster in clusters {
@@ -128,7 +128,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         std::fs::create_dir(group.join(FIRST_NODE)).and_then(|()| sync_directories(group))
     })
     .and_then(|()| keep(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
-    .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
+    .with_context(|| file.display().to_string())?;
     let (mut members, mut nodes) = (Members::new(args, groups), Vec::new());
     members.reconcile(&mut nodes)?;
     let (mut edge, mut opened, mut reconciled) = (Some(edge), Ok(()), Instant::now());
@@ -164,7 +164,7 @@ fn check_shard_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(CommandError::usage(format!(
+    Err(usage(format!(
         "{why}, but the deployment files are for {}\n  help: pass `--deployment` once for each shard, in shard order",
         names.join(", ")
     )))
@@ -201,7 +201,7 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
     let deployment = folder.with_file_name(DEPLOYMENT);
     let node = folder.file_name().filter(|_| deployment.is_file());
     let node = node.ok_or_else(|| {
-        CommandError::usage(format!(
+        usage(format!(
             "{} is not the data directory of a store's node: there is no {DEPLOYMENT} next to it\n  \
              help: with `--shards`, include the shard, as in data/0/replica.1. If the file was removed, start \
              the store to regenerate it",
@@ -218,11 +218,8 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
 fn copy(of: &KvFile, what: &str, run: &dyn Fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
     let password = password(of.password_file.as_ref())?;
     let store = Store::connect((Ipv4Addr::LOCALHOST, of.port).into(), password.as_deref());
-    let mut store = store.map_err(|error| {
-        CommandError::failure(format!("cannot use the store on port {}: {error}", of.port))
-    })?;
-    let much = run(&mut store, &of.file)
-        .map_err(|error| CommandError::failure(format!("{}: {error}", of.file.display())))?;
+    let mut store = store.with_context(|| format!("cannot use the store on port {}", of.port))?;
+    let much = run(&mut store, &of.file).with_context(|| of.file.display().to_string())?;
     println!("{much} {what}");
     Ok(Exit::Ok)
 }
@@ -230,13 +227,11 @@ fn copy(of: &KvFile, what: &str, run: &dyn Fn(&mut Store, &Path) -> io::Result<u
 /// Reads the password from the first line of `file`.
 fn password(file: Option<&PathBuf>) -> Result<Option<Vec<u8>>> {
     let Some(file) = file else { return Ok(None) };
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| CommandError::usage(format!("{}: {error}", file.display())))?;
+    let text = std::fs::read_to_string(file).with_context(|| file.display().to_string()).or_usage()?;
     match text.lines().next().unwrap_or_default() {
-        "" => Err(CommandError::usage(format!(
-            "{}: the first line must contain the password, but is empty",
-            file.display()
-        ))),
+        "" => {
+            Err(usage(format!("{}: the first line must contain the password, but is empty", file.display())))
+        }
         password => Ok(Some(password.into())),
     }
 }
@@ -248,7 +243,7 @@ fn listen(port: u16) -> Result<TcpListener> {
         } else {
             ""
         };
-        CommandError::failure(format!("cannot listen on port {port}: {error}{help}"))
+        anyhow!("cannot listen on port {port}: {error}{help}")
     })
 }
 
@@ -266,25 +261,21 @@ struct Proxy {
 impl Proxy {
     /// Serves clients on a new thread until this process exits.
     fn open(self, deployments: Vec<Deployment>) -> Result<()> {
-        let failed = |error: io::Error| CommandError::failure(format!("clients cannot be served: {error}"));
-        let port = self.listener.local_addr().map_err(failed)?.port();
-        self.listener.set_nonblocking(true).map_err(failed)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let failed = "clients cannot be served";
+        let port = self.listener.local_addr().context(failed)?.port();
+        self.listener.set_nonblocking(true).context(failed)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context(failed)?;
         let thread = std::thread::Builder::new().name("edge".into()).spawn(move || {
             if let Err(error) = runtime.block_on(self.serve(&deployments, port)) {
                 // Nodes that run as child processes exit with this process.
-                eprintln!("error: clients cannot be served: {error}");
+                eprintln!("error: {failed}: {}", describe(&error));
                 std::process::exit(Exit::Failure.code().into());
             }
         });
-        thread.map(drop).map_err(failed)
+        thread.map(drop).context(failed)
     }
 
-    async fn serve(
-        self,
-        deployments: &[Deployment],
-        port: u16,
-    ) -> std::result::Result<(), Box<dyn std::error::Error>> {
+    async fn serve(self, deployments: &[Deployment], port: u16) -> Result<()> {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
         let mut shards = Vec::new();
         for deployment in deployments {

@@ -23,10 +23,10 @@
 //! | `tls` (default) | encrypted connections and `certify` |
 //! | `gateway` | `gateway`, which serves a protocol's requests over HTTP; part of `protocols` |
 //! | `postgres`, `s3` | storage engines for `read-atomic` |
-//!
-//! [`args`] lists the subcommands, and [`exit`] the exit codes.
 
-pub mod args;
+// `--help` also lists the subcommands that are not built in, whose options nothing reads.
+#[cfg_attr(not(all(feature = "protocols", feature = "tls")), allow(dead_code, unused_imports))]
+mod args;
 #[cfg(feature = "bench")]
 mod bench;
 mod call;
@@ -36,7 +36,7 @@ mod certify;
 mod check;
 mod deploy;
 mod deployment;
-pub mod exit;
+mod exit;
 #[cfg(feature = "rewrite")]
 mod explain;
 #[cfg(feature = "verify")]
@@ -54,6 +54,7 @@ mod inspect;
 #[cfg(feature = "protocols")]
 mod kv;
 #[cfg(feature = "verify")]
+#[doc(hidden)]
 pub mod library;
 #[cfg(feature = "protocols")]
 mod log;
@@ -74,6 +75,7 @@ mod scale;
 #[cfg(feature = "verify")]
 mod source;
 mod status;
+mod table;
 mod target;
 mod trace;
 #[cfg(feature = "verify")]
@@ -83,14 +85,14 @@ mod workflows;
 mod workload;
 
 use anabranch::core::node::Protocol;
-use args::{Arguments, Command, Gateway, Migrate, MoreBench, MoreRescale, MoreRewrite, Scale, Tool};
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use exit::{CommandError, Result};
+use args::{Arguments, Command};
+use clap::{CommandFactory, FromArgMatches};
+use exit::{Result, usage};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// The protocols that are compiled into a program, which subcommands look up by name.
-pub type Protocols = [&'static dyn Protocol];
+type Protocols = [&'static dyn Protocol];
 
 /// Defines `main` for a program that runs protocols: `anabranch_cli::main!(a::protocol(), b::protocol());`.
 #[macro_export]
@@ -103,65 +105,37 @@ macro_rules! main {
 }
 
 /// Parses and runs the command line of this process.
-pub fn run(protocols: &Protocols) -> ExitCode {
+pub fn run(protocols: &[&'static dyn Protocol]) -> ExitCode {
     run_with(protocols, std::env::args_os())
 }
 
 /// Parses and runs the command line `line`, whose first item is the program's name.
-pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>) -> ExitCode {
+#[doc(hidden)]
+pub fn run_with(protocols: &[&'static dyn Protocol], line: impl IntoIterator<Item = OsString>) -> ExitCode {
     exit_on_broken_pipe();
     #[cfg(feature = "log-storage")]
     anabranch_log::disk::provide();
     let matches = parser().get_matches_from(line);
-    let mut flags = &matches;
-    while let Some((_, inner)) = flags.subcommand() {
-        flags = inner;
-    }
-    let outcome = match matches.subcommand() {
-        Some((name, _)) if let Some(feature) = missing_feature(name) => Ok(Err(not_built(feature))),
-        Some(("migrate", given)) => {
-            Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols))
-        }
-        Some(("gateway", given)) => {
-            Gateway::from_arg_matches(given).map(|args| gateway(&args, given, protocols))
-        }
-        #[cfg(feature = "rewrite")]
-        Some(("scale", given)) => {
-            Scale::from_arg_matches(given).map(|args| source::on_large_stack(|| scale::run(&args)))
-        }
-        _ => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, flags)),
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let outcome = match matches.subcommand_name().and_then(missing_feature) {
+        Some(feature) => Err(not_built(feature)),
+        None => dispatch(&arguments.command, protocols),
     };
-    match outcome.unwrap_or_else(|e| e.exit()) {
-        Ok(exit) => exit.into(),
-        Err(CommandError { exit, message }) => {
-            eprintln!("error: {message}");
-            exit.into()
-        }
-    }
+    let exit = outcome.unwrap_or_else(|error| {
+        eprintln!("error: {}", exit::describe(&error));
+        exit::Exit::of(&error)
+    });
+    exit.into()
 }
 
 /// Builds the command-line parser. Its help marks the subcommands that are not built into this program.
 fn parser() -> clap::Command {
-    // These are not part of `Arguments`: a new field or variant there would break users' struct literals and matches.
-    let with = |command: clap::Command, name: &str, more: clap::Command| {
-        command.mut_subcommand(name, |verb| verb.args(more.get_arguments()))
-    };
-    let command = with(Arguments::command(), "rewrite", MoreRewrite::command());
-    let command = with(command, "bench", MoreBench::command());
-    let command = with(command, "rescale", MoreRescale::command());
-    let gateway = Gateway::command();
-    #[cfg(feature = "gateway")]
-    let gateway = gateway.args(http_flags::front());
-    #[cfg(feature = "protocols")]
-    let command = with(command, "kv", args::MoreKv::command())
-        .mut_subcommand("read-atomic", read_atomic::attach_flags)
-        .mut_subcommand("workflows", |verb| verb.mut_subcommand("serve", workflows::serve::attach_flags));
-    command.subcommands([Scale::command(), Migrate::command(), gateway]).mut_subcommands(|verb| {
-        if missing_feature(verb.get_name()).is_none() {
-            return verb;
+    Arguments::command().mut_subcommands(|subcommand| {
+        if missing_feature(subcommand.get_name()).is_none() {
+            return subcommand;
         }
-        let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
-        verb.about(format!("(by `cargo anabranch`) {about}"))
+        let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
+        subcommand.about(format!("(by `cargo anabranch`) {about}"))
     })
 }
 
@@ -179,63 +153,55 @@ fn exit_on_broken_pipe() {
     }));
 }
 
-/// Runs `command`. `flags` are the arguments of the innermost subcommand, including those that [`parser`] attaches.
-fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Result {
+fn dispatch(command: &Command, protocols: &Protocols) -> Result {
     match command {
-        Command::New(args) => new::run(&args),
-        Command::Init(args) => init::run(&args, protocols),
-        Command::Node(args) => node::run(&args, protocols),
-        Command::Deploy(args) => deploy::run(&args, protocols),
+        Command::New(args) => new::run(args),
+        #[cfg(feature = "verify")]
+        Command::Check(args) => source::on_large_stack(|| check::run(args)),
+        #[cfg(feature = "verify")]
+        Command::Fmt(args) => source::on_large_stack(|| fmt::run(args)),
+        #[cfg(feature = "verify")]
+        Command::Graph(args) => source::on_large_stack(|| graph::run(args)),
+        #[cfg(feature = "rewrite")]
+        Command::Explain(args) => source::on_large_stack(|| explain::run(args)),
+        #[cfg(feature = "rewrite")]
+        Command::Rewrite(args) => source::on_large_stack(|| rewrite::run(args)),
+        #[cfg(feature = "verify")]
+        Command::Verify(args) => source::on_large_stack(|| verify::run(args, protocols)),
+        #[cfg(feature = "verify")]
+        Command::Replay(args) => source::on_large_stack(|| replay::run(args, protocols)),
+        #[cfg(feature = "bench")]
+        Command::Bench(args) => bench::run(args, protocols),
+        Command::Init(args) => init::run(args, protocols),
+        Command::Node(args) => node::run(args, protocols),
+        Command::Deploy(args) => deploy::run(args, protocols),
         #[cfg(feature = "tls")]
-        Command::Certify(args) => certify::run(&args, protocols),
+        Command::Certify(args) => certify::run(args, protocols),
         #[cfg(not(feature = "tls"))]
-        Command::Certify(_) => Err(CommandError::usage(
+        Command::Certify(_) => Err(usage(
             "this program was built without TLS support\n  help: build it with `--features anabranch-cli/tls`, or enable that feature in its Cargo.toml",
         )),
-        Command::Rescale(args) => rescale::run(&args, &more(flags)?, protocols),
-        Command::Replace(args) => replace::run(&args, protocols),
-        Command::Member(args) => member::run(&args, protocols),
-        Command::Call(args) => call::run(&args, protocols),
-        Command::Inspect(args) => inspect::run(&args, protocols),
+        Command::Rescale(args) => rescale::run(args, protocols),
+        Command::Replace(args) => replace::run(args, protocols),
+        Command::Member(args) => member::run(args, protocols),
+        Command::Call(args) => call::run(args, protocols),
+        Command::Inspect(args) => inspect::run(args, protocols),
         #[cfg(feature = "protocols")]
-        Command::Log(args) => log::run(&args, protocols),
-        Command::Status(args) => status::run(&args, protocols),
-        Command::Trace(args) => trace::run(&args, protocols),
-        Command::Workflows(args) => workflows::run(&args, protocols, flags),
+        Command::Log(args) => log::run(args, protocols),
+        Command::Status(args) => status::run(args, protocols),
+        Command::Trace(args) => trace::run(args, protocols),
+        Command::Workflows(args) => workflows::run(args, protocols),
         #[cfg(feature = "protocols")]
-        Command::Kv(args) => kv::run(&args, &more(flags)?),
+        Command::Kv(args) => kv::run(args),
         #[cfg(feature = "protocols")]
-        Command::ReadAtomic(args) => read_atomic::run(&args, flags),
-        Command::Tool(tool) => use_tool(tool, protocols, flags),
-    }
-}
-
-/// Parses the additional options that [`parser`] has attached to a subcommand.
-fn more<T: FromArgMatches>(flags: &ArgMatches) -> Result<T> {
-    T::from_arg_matches(flags).map_err(|error| CommandError::usage(error.to_string()))
-}
-
-#[cfg_attr(not(feature = "tools"), allow(unused_variables))]
-fn use_tool(tool: Tool, protocols: &Protocols, flags: &ArgMatches) -> Result {
-    #[cfg(feature = "verify")]
-    use source::on_large_stack;
-    match &tool {
-        #[cfg(feature = "verify")]
-        Tool::Check(args) => on_large_stack(|| check::run(args)),
-        #[cfg(feature = "verify")]
-        Tool::Fmt(args) => on_large_stack(|| fmt::run(args)),
-        #[cfg(feature = "verify")]
-        Tool::Graph(args) => on_large_stack(|| graph::run(args)),
-        #[cfg(feature = "verify")]
-        Tool::Verify(args) => on_large_stack(|| verify::run(args, protocols)),
-        #[cfg(feature = "verify")]
-        Tool::Replay(args) => on_large_stack(|| replay::run(args, protocols)),
+        Command::ReadAtomic(args) => read_atomic::run(args),
         #[cfg(feature = "rewrite")]
-        Tool::Explain(args) => on_large_stack(|| explain::run(args)),
-        #[cfg(feature = "rewrite")]
-        Tool::Rewrite(args) => on_large_stack(|| rewrite::run(args, &more(flags)?)),
-        #[cfg(feature = "bench")]
-        Tool::Bench(args) => bench::run(args, &more(flags)?, protocols),
+        Command::Scale(args) => source::on_large_stack(|| scale::run(args)),
+        Command::Migrate(args) => migrate::run(args, protocols),
+        #[cfg(feature = "gateway")]
+        Command::Gateway(args) => gateway::run(args, protocols),
+        #[cfg(not(feature = "gateway"))]
+        Command::Gateway(_) => Err(without_gateway()),
         #[cfg(not(all(feature = "rewrite", feature = "bench")))]
         _ => Err(not_built("tools")),
     }
@@ -252,24 +218,16 @@ fn missing_feature(subcommand: &str) -> Option<&'static str> {
     (!is_enabled).then_some(feature)
 }
 
-fn not_built(feature: &str) -> CommandError {
-    CommandError::usage(format!(
+fn not_built(feature: &str) -> anyhow::Error {
+    usage(format!(
         "this subcommand is not built into this program, because nodes do not need it\n  \
          help: in a crate created by `anabranch new`, write `cargo anabranch` instead of `cargo run --`; \
          elsewhere, build with `--features anabranch-cli/{feature}`",
     ))
 }
 
-#[cfg(feature = "gateway")]
-use gateway::run as gateway;
-
-#[cfg(not(feature = "gateway"))]
-fn gateway(_: &Gateway, _: &ArgMatches, _: &Protocols) -> Result {
-    Err(without_gateway())
-}
-
-fn without_gateway() -> CommandError {
-    CommandError::usage(
+fn without_gateway() -> anyhow::Error {
+    usage(
         "this program was built without the gateway\n  \
          help: build it with `--features anabranch-cli/gateway`, or enable that feature in its Cargo.toml",
     )

@@ -4,10 +4,11 @@ use crate::Protocols;
 use crate::args::{Format, Log, LogCommand, LogName};
 use crate::deploy::runtime;
 use crate::deployment::running;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage, with_help};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
 use anabranch_log::{Batch, LogError, Logs, Page, batch_bytes, protocol_named};
+use anyhow::{Context, bail};
 use serde_json::json;
 use std::io::{BufRead, stdin};
 use tokio::sync::mpsc::{Receiver, channel};
@@ -64,9 +65,7 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
                         |why| why.to_string(),
                         |_| "no leader has confirmed what is committed there; see `anabranch status`".into(),
                     );
-                    return Err(CommandError::failure(format!(
-                        "the log may have more records from offset {next}: {why}"
-                    )));
+                    bail!("the log may have more records from offset {next}: {why}");
                 }
                 next = page.next;
             }
@@ -93,7 +92,7 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
             // A mistyped offset would drop everything.
             let end = logs.end(&name.log).await.map_err(failed)?;
             if *below > end {
-                return Err(CommandError::usage(format!(
+                return Err(usage(format!(
                     "`{}` ends at {end}, before {below}: nothing was trimmed",
                     name.log
                 )));
@@ -113,7 +112,7 @@ async fn connect(name: &LogName, protocols: &Protocols) -> Result<Logs> {
 }
 
 async fn connect_to(deployment: &Deployment) -> Result<Logs> {
-    Logs::connect(deployment).await.map_err(|e| CommandError::failure(e.to_string()))
+    Ok(Logs::connect(deployment).await?)
 }
 
 fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
@@ -124,21 +123,18 @@ fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
             name.deployment.display(),
             protocol.name()
         );
-        return Err(CommandError::usage(message));
+        return Err(usage(message));
     }
     Ok(deployment)
 }
 
-fn failed(error: LogError) -> CommandError {
+fn failed(error: LogError) -> anyhow::Error {
     match &error {
-        LogError::Sealed(stands) => CommandError {
-            exit: Exit::Violation,
-            message: format!(
-                "{error}\n  help: pass `--epoch {}` to write in the current epoch",
-                stands.epoch
-            ),
-        },
-        _ => CommandError::failure(error.to_string()),
+        LogError::Sealed(state) => {
+            let help = format!("pass `--epoch {}` to write in the current epoch", state.epoch);
+            Exit::Violation.mark(with_help(error, &help))
+        }
+        _ => error.into(),
     }
 }
 
@@ -147,8 +143,7 @@ fn lines() -> Receiver<Result<Bytes>> {
     let (give, lines) = channel(LINES);
     std::thread::spawn(move || {
         for line in stdin().lock().split(b'\n') {
-            let line =
-                line.map(Bytes::from).map_err(|e| CommandError::failure(format!("standard input: {e}")));
+            let line = line.map(Bytes::from).context("standard input");
             if give.blocking_send(line).is_err() {
                 break;
             }

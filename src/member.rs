@@ -4,13 +4,14 @@ use crate::Protocols;
 use crate::args::{Format, Member, MemberCommand};
 use crate::deploy::runtime;
 use crate::deployment::{nodes, running};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage, with_help};
 use anabranch::client::{CallError, Client};
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol, shard_of, shards};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::members::{Change, ChangeError, Survey, membership};
+use anyhow::{Context, anyhow, bail};
 use serde_json::json;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
@@ -38,7 +39,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
             MemberCommand::Add { .. } => {
                 let help = "a node can join only in a member slot of the deployment file; reserve slots with \
                 `spare` there, or with `--spare` when creating a `kv` store";
-                CommandError::usage(format!("{}\n  help: {help}", error.message))
+                with_help(error, help)
             }
             _ => error,
         })?[0];
@@ -57,8 +58,8 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         _ => survey.instance(node),
     };
     let failed = |one: NodeIndex, error, note: &str| match error {
-        ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
-        error => CommandError::failure(format!("{}: {error}{note}", deployment.node_name(one))),
+        ChangeError::Impossible(why) => usage(format!("{why}{note}")),
+        error => anyhow!("{}: {error}{note}", deployment.node_name(one)),
     };
     // Break a circular dependency: the node cannot start before the move, and a normal move needs a running node.
     if let MemberCommand::Move { address, old_is_gone: true, .. } = &args.verb
@@ -165,7 +166,7 @@ fn check_one_network(deployment: &Deployment, steps: &[(NodeIndex, Change, Strin
         })
     };
     let (Some(local), Some(other)) = (added(true), added(false)) else { return Ok(()) };
-    Err(CommandError::usage(format!(
+    Err(usage(format!(
         "{other} could not reach {local}, which joins with it\n  \
          help: write the addresses at which the nodes reach each other into the deployment file; under Compose, set \
          `publish = false`"
@@ -189,14 +190,14 @@ fn admit(
             return count(protocol, deployment, node, true).map(|_| survey);
         };
         if Instant::now() >= until {
-            return Err(CommandError::failure(format!(
+            bail!(
                 "{} has its member slot, but was not made a voting member, because {} is not running{}\n  \
                  help: start the node, then run this command again. If the slot was used before, run `anabranch \
                  replace` first. To fix a wrong address, run `member move` and then `replace`",
                 deployment.node_name(node),
                 deployment.node_name(*away),
                 in_file(survey.deployment(), *away).map_or(String::new(), |at| format!(" at {at}"))
-            )));
+            );
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -231,17 +232,15 @@ fn count(
     node: NodeIndex,
     joins: bool,
 ) -> Result<Option<usize>> {
-    members(protocol, deployment, node, Some(joins)).map(|members| members.map(|all| all.len())).map_err(
-        |why| {
-            let how = if joins {
-                "has its member slot, but may not be a voting member yet"
-            } else {
-                "keeps its member slot"
-            };
-            let help = "fix that, then run this command again";
-            CommandError::failure(format!("{} {how}: {why}\n  help: {help}", deployment.node_name(node)))
-        },
-    )
+    let state = if joins {
+        "has its member slot, but may not be a voting member yet"
+    } else {
+        "keeps its member slot"
+    };
+    let members = members(protocol, deployment, node, Some(joins))
+        .with_context(|| format!("{} {state}", deployment.node_name(node)))
+        .map_err(|error| with_help(error, "fix that, then run this command again"))?;
+    Ok(members.map(|all| all.len()))
 }
 
 /// The voting members of the role of `node`, or `None` if the protocol does not track them.
@@ -253,7 +252,7 @@ pub fn members(
     deployment: &Deployment,
     node: NodeIndex,
     joins: Option<bool>,
-) -> std::result::Result<Option<Vec<u32>>, String> {
+) -> Result<Option<Vec<u32>>> {
     let seat = deployment.layout().seat(node).expect("a node of the layout");
     let role = protocol.role_infos()[usize::from(seat.role)].whole.unwrap_or(seat.role);
     let list = Schema::List(Box::new(Schema::Addr(role)));
@@ -271,17 +270,17 @@ pub fn members(
     let home = shard_of(node, shards);
     let others = (0..shards).filter(|shard| joins.is_some() && *shard != home);
     let patience = if joins.is_some() { 2 * PATIENCE } else { PATIENCE };
-    let answer = runtime().map_err(|error| error.message)?.block_on(async {
-        let client = Client::connect(protocol, deployment).await.map_err(|error| error.to_string())?;
+    let answer = runtime()?.block_on(async {
+        let client = Client::connect(protocol, deployment).await?;
         let (client, mut answer) = (client.with_timeout(patience), Value::Unit);
         for shard in others.chain([home]) {
             let place = if shards > 1 { format!("in shard {shard}, ") } else { String::new() };
             answer = client.call(request.name, &arguments(shard)).await.map_err(|error| match error {
-                CallError::Refused(Value::Str(why)) => format!("{place}{why}"),
-                error => format!("{place}{error}"),
+                CallError::Refused(Value::Str(why)) => anyhow!("{place}{why}"),
+                error => anyhow!("{place}{error}"),
             })?;
         }
-        Ok::<_, String>(answer)
+        anyhow::Ok(answer)
     })?;
     Ok(Some(instances(&answer, role)))
 }
@@ -301,7 +300,7 @@ fn resolve(text: &str) -> Result<SocketAddr> {
     let found = text.to_socket_addrs().ok().and_then(|mut all| all.next()).filter(|at| at.port() != 0);
     found.ok_or_else(|| {
         let help = "write it as 10.0.0.7:7000";
-        CommandError::usage(format!("{text:?} is not an address with a port\n  help: {help}"))
+        usage(format!("{text:?} is not an address with a port\n  help: {help}"))
     })
 }
 
@@ -309,7 +308,7 @@ fn in_file(deployment: &Deployment, node: NodeIndex) -> Result<SocketAddr> {
     let found = deployment.addresses().map(|all| all[node.0 as usize]).filter(|at| at.port() != 0);
     found.ok_or_else(|| {
         let name = deployment.node_name(node);
-        CommandError::usage(format!(
+        usage(format!(
             "the deployment file has no address for {name}\n  help: add the address there, or pass it after the node's name"
         ))
     })

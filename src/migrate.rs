@@ -11,7 +11,7 @@ mod relation;
 use crate::Protocols;
 use crate::args::Migrate;
 use crate::deployment::{load, nodes};
-use crate::exit::{CommandError, Exit, Result, print_line};
+use crate::exit::{Exit, Result, print_line, usage, with_help};
 use anabranch::core::count;
 use anabranch::core::disk::Disk;
 use anabranch::core::log::format2::{self, BACKUP_SUFFIX, Contents, Found, Owner};
@@ -19,6 +19,7 @@ use anabranch::core::log::{Catalog, Identity};
 use anabranch::core::node::{NodePosition, Protocol, Setup};
 use anabranch::deploy::Deployment;
 use anabranch::storage::FsDisk;
+use anyhow::{Context, anyhow, bail};
 use relation::{Kind, Relation};
 use std::fmt::Display;
 
@@ -32,7 +33,7 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
 
     let mut prepared = Vec::new();
     for (seat, mut disk) in locked {
-        let found = format2::read(&mut disk).map_err(|error| failure(&deployment, seat, error))?;
+        let found = format2::read(&mut disk).with_context(|| deployment.seat_name(seat))?;
         let converted = match found {
             Found::Empty => return Err(no_data(&deployment, seat)),
             Found::Current => None,
@@ -45,7 +46,7 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
         let node = deployment.seat_name(*seat);
         let Some(contents) = converted else {
             // An interrupted run may have left its last rename unsynced.
-            disk.sync_dir().map_err(|error| failure(&deployment, *seat, error))?;
+            disk.sync_dir().with_context(|| deployment.seat_name(*seat))?;
             print_line(&format!("{node}: already has the current format"));
             continue;
         };
@@ -55,9 +56,8 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
             node: node.clone(),
             catalog: Catalog::of(protocol, seat.role).encode(),
         };
-        format2::install(disk, &identity, contents).map_err(|error| {
-            let help = "fix the cause and run this command again; the format 2 files are intact";
-            failure(&deployment, *seat, format!("{error}\n  help: {help}"))
+        format2::install(disk, &identity, contents).with_context(|| node.clone()).map_err(|error| {
+            with_help(error, "fix the cause and run this command again; the format 2 files are intact")
         })?;
         let snapshot = if contents.snapshot.is_some() { "a snapshot and " } else { "" };
         let records = count(contents.records.len(), "WAL record");
@@ -67,11 +67,11 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-fn failure(deployment: &Deployment, seat: NodePosition, message: impl Display) -> CommandError {
-    CommandError::failure(format!("{}: {message}", deployment.seat_name(seat)))
+fn failure(deployment: &Deployment, seat: NodePosition, message: impl Display) -> anyhow::Error {
+    anyhow!("{}: {message}", deployment.seat_name(seat))
 }
 
-fn no_data(deployment: &Deployment, seat: NodePosition) -> CommandError {
+fn no_data(deployment: &Deployment, seat: NodePosition) -> anyhow::Error {
     let help = "use the deployment file that wrote the data, with the same instances and partitions; if this node's \
                 data is on another machine, name the nodes of this one: `anabranch migrate DEPLOYMENT.toml NODE...`";
     let directory = deployment.node_dir(seat);
@@ -126,10 +126,10 @@ fn prepare(
         None => user_relations(args, protocol, deployment, owner)?,
     };
     let role = protocol.roles()[usize::from(seat.role)];
-    let new = convert::convert(role, &relations, old).map_err(|error| failure(deployment, seat, error))?;
+    let new = convert::convert(role, &relations, old).with_context(|| deployment.seat_name(seat))?;
     let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), seat) };
-    convert::replay(protocol.node(setup).as_mut(), &new).map_err(|error| {
-        failure(deployment, seat, format!("this program cannot recover from the converted data: {error}"))
+    convert::replay(protocol.node(setup).as_mut(), &new).with_context(|| {
+        format!("{}: this program cannot recover from the converted data", deployment.seat_name(seat))
     })?;
     Ok(new)
 }
@@ -139,7 +139,7 @@ fn check_deployment(deployment: &Deployment) -> Result<()> {
     let help = "migrate with the deployment file that wrote the data";
     if deployment.storage.is_some() || deployment.roles.iter().any(|role| role.spare > 0) {
         let message = format!("deployments of format 2 have neither `storage` nor `spare`\n  help: {help}");
-        return Err(CommandError::usage(message));
+        return Err(usage(message));
     }
     let is_node_name = |name: &str| {
         name.split_once('.').is_some_and(|(role, numbers)| {
@@ -152,7 +152,7 @@ fn check_deployment(deployment: &Deployment) -> Result<()> {
         if is_node_name(&name) && deployment.find_seat(&name).is_none() {
             let path = entry.path();
             let message = format!("{} is not a node of this deployment\n  help: {help}", path.display());
-            return Err(CommandError::usage(message));
+            return Err(usage(message));
         }
     }
     // Where all nodes run on this machine, each has a directory here, whether or not it was selected.
@@ -161,7 +161,7 @@ fn check_deployment(deployment: &Deployment) -> Result<()> {
     let layout = deployment.layout();
     let mut seats = nodes(deployment, None)?.into_iter().filter_map(|node| layout.seat(node));
     if let Some(seat) = seats.find(|seat| is_local && !deployment.node_dir(*seat).is_dir()) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "{} does not exist, so this deployment may have more nodes than the one that wrote the data\n  \
              help: {help}; if this node has lost its disk, create the directory empty and name the other nodes",
             deployment.node_dir(seat).display()
@@ -186,14 +186,14 @@ fn user_relations(
     owner: &Owner,
 ) -> Result<Vec<Relation>> {
     if !args.relations_unchanged {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "format 2 stores no schema, so this command cannot check that the data matches `{}`\n  help: if the durable \
              relations have the same order, columns and types as in the program that wrote the data, add \
              `--relations-unchanged`",
             protocol.name()
         )));
     }
-    check_supported(protocol, deployment).map_err(CommandError::failure)?;
+    check_supported(protocol, deployment)?;
     let mut relations = Relation::all(protocol, owner.seat.role);
     if owner.fingerprint == protocol.fingerprint() {
         relations.iter_mut().for_each(|relation| relation.derive_tag(protocol));
@@ -201,7 +201,7 @@ fn user_relations(
     for text in &args.tags {
         let (role, name, tag) = parse_tag(protocol, text).ok_or_else(|| {
             let help = "write it as in `--tag leader.next=8`";
-            CommandError::usage(format!("`--tag {text}` names no durable relation and tag\n  help: {help}"))
+            usage(format!("`--tag {text}` names no durable relation and tag\n  help: {help}"))
         })?;
         if role == owner.seat.role
             && let Some(relation) = relations.iter_mut().find(|relation| relation.name == name)
@@ -222,7 +222,7 @@ fn parse_tag<'a>(protocol: &dyn Protocol, text: &'a str) -> Option<(u16, &'a str
 }
 
 /// Refuses programs whose format 2 data would decode, but would have another meaning in the current runtime.
-fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> std::result::Result<(), String> {
+fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> Result<()> {
     let logged = protocol.logged();
     let outbox = logged.iter().find_map(|info| {
         let has_era = info.columns.iter().any(|(column, _)| *column == "era");
@@ -230,10 +230,10 @@ fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> std::res
         info.name.rsplit_once("_log").filter(|_| is_outbox)
     });
     if let Some((message, _)) = outbox {
-        return Err(format!(
+        bail!(
             "`{message}` is a `logged` message, and the format 2 outboxes of such messages cannot be migrated\n  help: \
              read the rows with `inspect` of the old program, and write them to a new deployment"
-        ));
+        );
     }
     let infos = protocol.role_infos();
     let whole = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
@@ -244,11 +244,11 @@ fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> std::res
         let is_sharded = protocol.text().contains(&format!("{name}.of("))
             || protocol.requests().iter().any(|request| request.role == role && request.by.is_some());
         if size.instances > 1 && is_sharded && parts.any(has_state) {
-            return Err(format!(
+            bail!(
                 "`{name}.of(key)` and requests `by` a key choose other instances of `{name}` than they did with format 2, \
                  so the stored rows would not be found\n  help: `{name}.at(u64::from(anabranch::Data::route(&key)))` \
                  chooses the old instance; use it instead of `of`, and `redirect` to it instead of `by`"
-            ));
+            );
         }
     }
     Ok(())

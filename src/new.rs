@@ -3,7 +3,8 @@
 mod source;
 
 use crate::args::New;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
+use anyhow::Context;
 use source::Source;
 use std::path::Path;
 
@@ -23,10 +24,10 @@ const FILES: &[(&str, &str)] = &[
 pub fn run(args: &New) -> Result {
     let name = args.name.file_name().unwrap_or_default().to_string_lossy().to_string();
     if let Err(why) = check_name(&name) {
-        return Err(CommandError::usage(format!("`{name}` cannot be a crate's name: {why}")));
+        return Err(usage(format!("`{name}` cannot be a crate's name: {why}")));
     }
     if args.name.exists() {
-        return Err(CommandError::usage(format!("{} exists already", args.name.display())));
+        return Err(usage(format!("{} exists already", args.name.display())));
     }
     let source = match &args.path {
         Some(path) => Source::checkout(path)?,
@@ -52,7 +53,7 @@ pub fn run(args: &New) -> Result {
         let text = fill(text);
         let made = path.parent().map_or(Ok(()), std::fs::create_dir_all);
         made.and_then(|()| std::fs::write(&path, text.trim_end().to_string() + "\n"))
-            .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", path.display())))?;
+            .with_context(|| format!("{} cannot be written", path.display()))?;
     }
     println!("made {}\n\n  cd {0}", args.name.display());
     println!("  cargo test                               # runs the transcript in tests/");

@@ -3,9 +3,10 @@
 use crate::Protocols;
 use crate::args::{Format, Node};
 use crate::deployment::{enter_environment, load, nodes, shared};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
 use anabranch::launch;
 use anabranch::logs::{self, LogFormat};
+use anyhow::anyhow;
 use std::time::UNIX_EPOCH;
 
 /// Runs the subcommand until SIGINT or SIGTERM, or until the node's supervisor releases it.
@@ -19,18 +20,14 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
     // Kubernetes cannot run `init` on a volume before its pod, so at the first installation its pods get a deadline.
     let deadline = std::env::var("ANABRANCH_INIT_UNTIL").ok().and_then(|seconds| seconds.parse().ok());
     if deadline.is_some_and(|seconds| UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() < seconds)) {
-        anabranch::found(protocol, &deployment, &[index])
-            .map_err(|error| CommandError::failure(error.to_string()))?;
+        anabranch::found(protocol, &deployment, &[index])?;
     }
-    let exited = launch::run_node(shared(protocol), &deployment, seat, args.listen)
-        .map_err(|error| CommandError::failure(error.to_string()));
+    let exited = launch::run_node(shared(protocol), &deployment, seat, args.listen);
     logs::flush();
     match exited? {
         anabranch::Exit::Stopped => Ok(Exit::Ok),
-        broken @ anabranch::Exit::Broken(_) => {
-            Err(CommandError { exit: Exit::Violation, message: format!("{name}: {broken}") })
-        }
-        other => Err(CommandError::failure(format!("{name}: {other}"))),
+        broken @ anabranch::Exit::Broken(_) => Err(Exit::Violation.error(format!("{name}: {broken}"))),
+        other => Err(anyhow!("{name}: {other}")),
     }
 }
 
@@ -39,9 +36,7 @@ pub(crate) fn start_logs(format: Format) -> Result<()> {
     let format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "info".into());
     logs::start(format, &filter).map_err(|error| {
-        CommandError::usage(format!(
-            "RUST_LOG={filter:?}: {error}\n  help: write it as debug, or warn,anabranch=info"
-        ))
+        usage(format!("RUST_LOG={filter:?}: {error}\n  help: write it as debug, or warn,anabranch=info"))
     })?;
     // Logging installs its own panic hook, so install the hook for broken pipes again.
     crate::exit_on_broken_pipe();

@@ -3,8 +3,9 @@
 use crate::args::ReadAtomic;
 use crate::deploy::{Stop, runtime};
 use crate::deployment::running;
-use crate::exit::{CommandError, Exit, Result, print_line};
-use crate::{http_flags, node};
+use crate::exit::{Exit, OrUsage, Result, print_line, usage, with_help};
+use crate::http_flags::listen;
+use crate::{node, table};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
 use anabranch_http::{Access, Endpoint};
@@ -17,49 +18,36 @@ use anabranch_read_atomic::overhead::{METHODS, measure};
 use anabranch_read_atomic::service::{CACHE, STORAGE, Service, connect, connect_lossy, processes};
 use anabranch_read_atomic::storage::{OWN, Retrying, Storage};
 use anabranch_read_atomic::versions::Versions;
-use clap::{Arg, ArgMatches, Command};
+use anyhow::{Context, anyhow, bail};
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::io::{self, Error};
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::net::TcpListener;
 
-fn failure(error: impl ToString) -> CommandError {
-    CommandError::failure(error.to_string())
-}
-
-/// Adds the flags that [`ReadAtomic`] does not have.
-pub fn attach_flags(command: Command) -> Command {
-    let url = Arg::new("url").long("url").value_name("URL").requires("status").conflicts_with("http").help(
-        "With --status: the service's URL, if it serves TLS; SSL_CERT_FILE can name a private authority",
-    );
-    command.args(http_flags::front()).arg(url)
-}
-
 /// Runs the subcommand.
-pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
+pub fn run(args: &ReadAtomic) -> Result {
     node::start_logs(args.log)?;
     let runtime = runtime()?;
     if args.status {
-        return runtime.block_on(status(args.http, flags));
+        return runtime.block_on(status(args));
     }
-    let access = http_flags::access(flags, args.http, Default::default())?;
+    let access = args.access.for_server(args.http, None)?;
     if let Some(file) = &args.join {
         return runtime.block_on(join(args.http, &access, file));
     }
     let url = &storage_url(args);
     if let Some(path) = file_of(url).filter(|path| args.export && !Path::new(path).exists()) {
-        return Err(CommandError::usage(format!("{path} does not exist, so there is nothing to export")));
+        return Err(usage(format!("{path} does not exist, so there is nothing to export")));
     }
     // The other modes acknowledge no client's commits.
     let serves = !args.export && args.curves.is_none() && args.anomalies.is_none() && args.overhead.is_none();
     let storage = if serves && !args.allow_lossy_storage { connect(url) } else { connect_lossy(url) };
     let storage = storage.map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidInput => CommandError::usage(error.to_string()),
-        _ => failure(error),
+        io::ErrorKind::InvalidInput => Exit::Usage.mark(error),
+        _ => error.into(),
     })?;
     // Warnings about the storage must not be lost if the command exits soon.
     anabranch::logs::flush();
@@ -67,15 +55,15 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
         return runtime.block_on(export(storage));
     }
     if !serves && runtime.block_on(is_served(storage.as_ref()))? {
-        return Err(failure(
+        bail!(
             "a service uses this storage, or has crashed on it, and a benchmark would delete versions that it reads\n  \
-             help: give the benchmark a storage of its own",
-        ));
+             help: give the benchmark a storage of its own"
+        );
     }
     if let Some(file) = &args.curves {
         return runtime.block_on(curves(&storage, file));
     }
-    let start = || Service::start(storage.clone(), args.nodes, CACHE).map_err(failure);
+    let start = || Service::start(storage.clone(), args.nodes, CACHE);
     if let Some(transactions) = args.anomalies {
         return runtime.block_on(compare(args, transactions, storage.clone(), &start()?));
     }
@@ -93,7 +81,7 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
                 let _ = storage.remove(vec![mark()]).await;
                 ended
             }
-            why = replaced(storage.as_ref(), &me, true) => Err(failure(why)),
+            why = replaced(storage.as_ref(), &me, true) => Err(anyhow!(why)),
         }
     })
 }
@@ -133,12 +121,6 @@ async fn join(address: SocketAddr, access: &Access, file: &Path) -> Result {
     }
 }
 
-async fn listen(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|e| {
-        failure(format!("cannot listen on {address}: {e}\n  help: choose another address with --http"))
-    })
-}
-
 async fn serve(
     listener: TcpListener,
     access: &Access,
@@ -146,8 +128,8 @@ async fn serve(
     versions: Option<Arc<Versions>>,
 ) -> Result {
     let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
-    let client = Client::connect(deployment).await.map_err(failure)?;
-    let address = listener.local_addr().map_err(failure)?;
+    let client = Client::connect(deployment).await?;
+    let address = listener.local_addr()?;
     print_line(&format!("serving transactions at {}://{address}/; Ctrl-C stops it", access.scheme()));
     tokio::select! {
         () = http::serve_with(listener, access.clone(), client, versions) => {}
@@ -168,7 +150,7 @@ fn me() -> Bytes {
 }
 
 async fn is_served(storage: &dyn Storage) -> Result<bool> {
-    Ok(storage.read(vec![mark()]).await.map_err(failure)?.into_iter().flatten().next().is_some())
+    Ok(storage.read(vec![mark()]).await?.into_iter().flatten().next().is_some())
 }
 
 async fn export(storage: Arc<dyn Storage>) -> Result {
@@ -185,25 +167,23 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
         }
         versions.export().await
     };
-    let undone = |why: &dyn Display| {
-        failure(format!(
-            "{why}\n  help: the export is incomplete: run it again before anything reads the storage directly"
-        ))
+    let incomplete = |error: anyhow::Error| {
+        with_help(error, "the export is incomplete: run it again before anything reads the storage directly")
     };
     let exported = tokio::select! {
         keys = exported => keys,
         // Do not treat a missing marker as a takeover: the export removes it when it finishes.
-        _ = replaced(storage.as_ref(), &me, false) => return Err(undone(
-            &"another process is now serving or exporting this storage\n  help: stop the supervisor that restarts the service",
-        )),
+        _ = replaced(storage.as_ref(), &me, false) => return Err(incomplete(anyhow!(
+            "another process is now serving or exporting this storage\n  help: stop the supervisor that restarts the service"
+        ))),
     };
     // This process serves no clients, so the next process need not wait for it.
     let removed = storage.remove(vec![mark()]).await;
     anabranch::logs::flush();
-    let keys = exported.map_err(|error| undone(&error))?;
+    let keys = exported.map_err(|error| incomplete(error.into()))?;
     println!("exported {keys} keys: each has its newest value");
-    removed.map_err(failure)?;
-    if !storage.list(OWN.into(), String::new(), 1).await.map_err(failure)?.is_empty() {
+    removed?;
+    if !storage.list(OWN.into(), String::new(), 1).await?.is_empty() {
         println!(
             "{OWN}… still contains writes of unfinished transactions; export again after a day to delete them"
         );
@@ -241,23 +221,19 @@ async fn replaced(storage: &dyn Storage, me: &Bytes, missed: bool) -> &'static s
 const ANSWER: Duration = Duration::from_secs(15);
 
 /// Fetches the statistics that the service returns for `GET /`.
-async fn figures(service: &Endpoint) -> io::Result<BTreeMap<String, u64>> {
-    let elsewhere = |why: &dyn Display| {
-        Error::other(format!(
-            "{why}\n  help: pass the service's address with --http, or with --url if it serves TLS"
-        ))
+async fn figures(service: &Endpoint) -> Result<BTreeMap<String, u64>> {
+    let help = "pass the service's address with --http, or with --url if it serves TLS";
+    let Ok(response) = tokio::time::timeout(ANSWER, service.get(1 << 20)).await else {
+        bail!("no response within {ANSWER:?}")
     };
-    let response = tokio::time::timeout(ANSWER, service.get(1 << 20))
-        .await
-        .map_err(|_| Error::other(format!("no response within {ANSWER:?}")))?
-        .map_err(|why| elsewhere(&why))?;
+    let response = response.map_err(|error| with_help(error, help))?;
     let body = String::from_utf8_lossy(response.body()).into_owned();
     let said = service.quote(&response, &body);
     if response.status() != 200 {
-        return Err(Error::other(format!("status {}: {said}", response.status())));
+        bail!("status {}: {said}", response.status());
     }
     if !body.starts_with("commits ") {
-        return Err(elsewhere(&said));
+        bail!("{said}\n  help: {help}");
     }
     let line =
         |line: &str| line.split_once(' ').and_then(|(name, n)| Some((name.to_string(), n.parse().ok()?)));
@@ -265,29 +241,37 @@ async fn figures(service: &Endpoint) -> io::Result<BTreeMap<String, u64>> {
 }
 
 /// Prints the service's statistics. Rates are measured over two seconds.
-async fn status(address: SocketAddr, flags: &ArgMatches) -> Result {
-    let url = flags.get_one::<String>("url").cloned().unwrap_or_else(|| format!("http://{address}/"));
-    let mut service = Endpoint::new(&url, None).map_err(CommandError::usage)?;
-    if let Some(token) = http_flags::front_token(flags)? {
+async fn status(args: &ReadAtomic) -> Result {
+    let url = args.url.clone().unwrap_or_else(|| format!("http://{}/", args.http));
+    let mut service = Endpoint::new(&url, None).or_usage()?;
+    if let Some(token) = args.access.token()? {
         service = service.with_token(token);
     }
-    let failed = |error: Error| failure(format!("the service at {service}: {error}"));
-    let (before, began) = (figures(&service).await.map_err(failed)?, Instant::now());
+    let failed = || format!("the service at {service}");
+    let (before, began) = (figures(&service).await.with_context(failed)?, Instant::now());
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let (now, seconds) = (figures(&service).await.map_err(failed)?, began.elapsed().as_secs_f64());
+    let (now, seconds) = (figures(&service).await.with_context(failed)?, began.elapsed().as_secs_f64());
     let value = |name: &str| now.get(name).copied().unwrap_or(0);
     // A node's counters are reset when it restarts.
     let since = |name: &str| value(name).saturating_sub(before.get(name).copied().unwrap_or(0)) as f64;
-    println!("{:28}{:.0}", "commits per second", since("commits") / seconds);
+    let mut rows = vec![("commits per second", format!("{:.0}", since("commits") / seconds))];
     if now.contains_key("reads") {
         let reads = since("reads");
-        println!("{:28}{:.0}", "reads per second", reads / seconds);
-        println!("{:28}{:.0} %", "  cache hit rate", 100.0 * since("cache_hits") / reads.max(1.0));
-        println!("{:28}{}", "commits being written", value("writing"));
+        rows.extend([
+            ("reads per second", format!("{:.0}", reads / seconds)),
+            ("  cache hit rate", format!("{:.0} %", 100.0 * since("cache_hits") / reads.max(1.0))),
+            ("commits being written", value("writing").to_string()),
+        ]);
     }
-    println!("{:28}{}", "transactions in storage", value("transactions_kept"));
-    println!("{:28}{}", "  awaiting deletion", value("superseded"));
-    println!("{:28}{} ms", "commit propagation lag", value("lag_ms"));
+    rows.extend([
+        ("transactions in storage", value("transactions_kept").to_string()),
+        ("  awaiting deletion", value("superseded").to_string()),
+        ("commit propagation lag", format!("{} ms", value("lag_ms"))),
+    ]);
+    print!(
+        "{}",
+        table::figures(&Vec::from_iter(rows.into_iter().map(|(name, figure)| vec![name.into(), figure])))
+    );
     Ok(Exit::Ok)
 }
 
@@ -295,16 +279,16 @@ async fn status(address: SocketAddr, flags: &ArgMatches) -> Result {
 const VALUE: usize = 4096;
 
 async fn overhead(times: u32, storage: &dyn Storage, service: &Service) -> Result {
-    let client = service.client().await.map_err(failure)?;
+    let client = service.client().await?;
     println!("latency in ms of one client that writes {VALUE}-byte values, {times} times per row\n");
-    println!("{:22}{:>8}{:>12}{:>12}", "", "writes", "median", "p99");
+    let mut rows = vec![table::row(["", "writes", "median", "p99"])];
     for writes in [1, 5, 10] {
-        let counted = measure(storage, &client, writes, times, VALUE).await.map_err(failure)?;
-        for (way, counted) in METHODS.iter().zip(&counted) {
-            let ms = |percent| counted.percentile(percent).as_secs_f64() * 1000.0;
-            println!("{way:22}{writes:>8}{:>12.2}{:>12.2}", ms(50), ms(99));
+        let counted = measure(storage, &client, writes, times, VALUE).await?;
+        for (method, counted) in METHODS.iter().zip(&counted) {
+            rows.push(vec![method.to_string(), writes.to_string(), ms(counted, 50), ms(counted, 99)]);
         }
     }
+    print!("{}", table::figures(&rows));
     Ok(Exit::Ok)
 }
 
@@ -314,19 +298,20 @@ const ROUNDS: u32 = 3;
 const TRANSACTIONS: u32 = 600;
 
 async fn curves(storage: &Arc<dyn Storage>, file: &Path) -> Result {
-    let charts = measure_curves(storage, ROUNDS, TRANSACTIONS).await.map_err(failure)?;
+    let charts = measure_curves(storage, ROUNDS, TRANSACTIONS).await?;
     let mut pictures = Vec::new();
     for chart in &charts {
         println!("{}, by {}", chart.y, chart.x);
-        let mut lines = Vec::new();
+        let (mut lines, mut rows) = (Vec::new(), Vec::new());
         for (name, points) in chart.medians() {
-            let said: Vec<String> = points.iter().map(|(x, y)| format!("{x}: {y:.3}")).collect();
-            println!("  {name:26}{}", said.join("   "));
+            let cells = points.iter().map(|(x, y)| format!("{x}: {y:.3}"));
+            rows.push(Vec::from_iter([name.to_string()].into_iter().chain(cells)));
             lines.push((name.to_string(), points.into_iter().map(|(x, y)| (f64::from(x), y)).collect()));
         }
+        print!("{}", table::columns(&rows));
         pictures.push(Chart { x: chart.x.into(), y: chart.y.into(), lines });
     }
-    std::fs::write(file, to_svg(&pictures)).map_err(|e| failure(format!("{}: {e}", file.display())))?;
+    std::fs::write(file, to_svg(&pictures)).with_context(|| file.display().to_string())?;
     Ok(Exit::Ok)
 }
 
@@ -345,14 +330,18 @@ async fn compare(
          per function: {writes} writes, {reads} reads; keys: {} (Zipf exponent {}); value size: {bytes} bytes\n",
         args.pause, load.keys, load.skew
     );
-    println!("{:20} {:>12} {:>12} {:>12} {:>10} {:>10}", "", "missed own", "fractured", "", "median", "p99");
-    println!("{:20} {:>12} {:>12} {:>12} {:>10} {:>10}", "", "writes", "reads", "retries", "ms", "ms");
-    let plain = count(&AccessPath::Plain(Arc::new(Retrying::new(storage))), &load).await.map_err(failure)?;
-    line("plain storage", &plain);
-    let client = service.client().await.map_err(failure)?;
+    let plain = count(&AccessPath::Plain(Arc::new(Retrying::new(storage))), &load).await?;
+
+    let client = service.client().await?;
     let way = AccessPath::Shim(client.clone());
-    let (shim, allowed) = allowed(service, &way, &load).await.map_err(failure)?;
-    line("read-atomic", &shim);
+    let (shim, allowed) = allowed(service, &way, &load).await?;
+    let rows = [
+        table::row(["", "missed own", "fractured", "", "median", "p99"]),
+        table::row(["", "writes", "reads", "retries", "ms", "ms"]),
+        anomalies_row("plain storage", &plain),
+        anomalies_row("read-atomic", &shim),
+    ];
+    print!("{}", table::figures(&rows));
     println!(
         "\n{:.0} transactions per second through {}; CPU time would allow {allowed:.0}",
         f64::from(shim.transactions) / shim.lasted.as_secs_f64(),
@@ -360,6 +349,7 @@ async fn compare(
     );
     let mut wrong = shim.own + shim.fractured;
     if args.seconds > 0 {
+        // Each row is printed when it has been measured, so the widths are fixed.
         println!(
             "\n{:>8} {:>10} {:>12} {:>12} {:>12} {:>12} {:>12}",
             "after", "txn/s", "anomalies", "in storage", "superseded", "memory", "file"
@@ -367,8 +357,8 @@ async fn compare(
     }
     let began = Instant::now();
     while began.elapsed().as_secs() < args.seconds {
-        let counted = count(&way, &load).await.map_err(failure)?;
-        let figures = client.stats().await.map_err(failure)?;
+        let counted = count(&way, &load).await?;
+        let figures = client.stats().await?;
         wrong += counted.own + counted.fractured;
         println!(
             "{:>6} s {:>10.0} {:>12} {:>12} {:>12} {:>8} MiB {:>8} MiB",
@@ -401,14 +391,13 @@ fn memory() -> u64 {
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) << 10
 }
 
-fn line(name: &str, counted: &Counted) {
-    let ms = |percent| counted.percentile(percent).as_secs_f64() * 1000.0;
-    println!(
-        "{name:20} {:>12} {:>12} {:>12} {:>10.2} {:>10.2}",
-        counted.own,
-        counted.fractured,
-        counted.again,
-        ms(50),
-        ms(99)
-    );
+fn anomalies_row(name: &str, counted: &Counted) -> Vec<String> {
+    let (own, fractured, retries) =
+        (counted.own.to_string(), counted.fractured.to_string(), counted.again.to_string());
+    vec![name.into(), own, fractured, retries, ms(counted, 50), ms(counted, 99)]
+}
+
+/// A percentile of the latencies, in milliseconds.
+fn ms(counted: &Counted, percent: usize) -> String {
+    format!("{:.2}", counted.percentile(percent).as_secs_f64() * 1000.0)
 }

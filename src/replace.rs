@@ -2,14 +2,16 @@
 
 use crate::Protocols;
 use crate::args::{Format, Replace};
-use crate::deployment::{file_of, load, nodes, read, running};
-use crate::exit::{CommandError, Exit, Result};
+use crate::deployment::{load, nodes, read_file, running};
+use crate::exit::{Exit, Result, usage};
 use crate::member::members;
 use crate::target::CLIENT_HEADING;
+use anabranch::client::ConnectError;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
 use anabranch::deploy::Deployment;
 use anabranch::members::Survey;
 use anabranch::replace::{BRIEF_START, durable_members, has_disk, has_state, replace, replaced_together};
+use anyhow::{Context, anyhow, bail};
 use serde_json::json;
 use std::fmt::Display;
 use std::net::{SocketAddr, UdpSocket};
@@ -31,7 +33,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         let help = keeper.map(|name| {
             format!("\n  help: to restart the whole instance with empty state, replace {name}, which has durable state")
         });
-        CommandError::usage(format!("{error}{}", help.unwrap_or_default()))
+        usage(format!("{error}{}", help.unwrap_or_default()))
     })?;
     let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
     let mut survey = Survey::take(protocol, &reached);
@@ -49,44 +51,41 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     if survey.runs(index) {
         let help = "to discard its state, stop the node and run this command on its machine; if a supervisor \
             restarts it immediately, move its data directory away";
-        return Err(CommandError::failure(format!("{name} is still running\n  help: {help}")));
+        bail!("{name} is still running\n  help: {help}");
     }
     if let Some(other) = survey.survivor(index) {
         let help = "stop that node too: both must restart together with empty state";
-        return Err(CommandError::failure(format!(
-            "{other} is still running, and shares fate with {name}\n  help: {help}"
-        )));
+        bail!("{other} is still running, and shares fate with {name}\n  help: {help}");
     }
     let members =
         (!args.force && !survey.is_stopped()).then(|| members(protocol, survey.deployment(), index, None));
     if let Some(Err(why)) = &members
-        && (why.contains("client.pem") || why.contains("certificate"))
+        && why.downcast_ref::<ConnectError>().is_some_and(ConnectError::concerns_certificate)
     {
         return Err(without_certificate(&name, why));
     }
     if !args.force
         && let Some((why, first)) = hindrance(protocol, &mut survey, index, members.unwrap_or(Ok(None)))
     {
-        return Err(CommandError::failure(format!(
+        bail!(
             "{name} was not replaced, because {why}\n  \
              help: if too many nodes lose their state, the protocol may stop permanently. Start {name} with its \
              data directory, or first {first}. If the data directory is definitely lost, pass `--force`"
-        )));
+        );
     }
     let (here, elsewhere) = durable_members(protocol, &deployment, seat);
     let elsewhere: Vec<String> = elsewhere.into_iter().map(|seat| deployment.seat_name(seat)).collect();
     let intact = here.into_iter().filter(|other| *other != seat && has_state(&deployment, *other));
     let intact = Vec::from_iter(intact.map(|other| deployment.seat_name(other)).chain(elsewhere.clone()));
     if !args.force && !intact.is_empty() {
-        return Err(CommandError::failure(format!(
+        bail!(
             "{name} was not replaced, because these members of its group would lose their intact data with it: {}\n  \
              note: their state is consistent only with that of {name}. All other checks have passed\n  \
              help: start {name} with its data directory. If that is definitely lost, pass `--force`",
             intact.join(", ")
-        )));
+        );
     }
-    let kept = replace(protocol, &deployment, seat)
-        .map_err(|error| CommandError::failure(format!("{name}: {error}")))?;
+    let kept = replace(protocol, &deployment, seat).with_context(|| format!("{name}"))?;
     let together = replaced_together(protocol, &deployment, index);
     let (with, others): (Vec<_>, Vec<_>) =
         group.filter(|other| *other != index).partition(|other| together.contains(other));
@@ -120,12 +119,12 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-fn without_certificate(node: &str, error: impl Display) -> CommandError {
-    CommandError::failure(format!(
+fn without_certificate(node: &str, error: impl Display) -> anyhow::Error {
+    anyhow!(
         "{node} was not replaced, because the other nodes cannot be checked: {error}\n  \
          help: this command needs valid files `operator.pem`, `client.pem` and `authority.pem` in the `tls` directory. \
          Copy them from where you ran `certify`, and delete the first two afterwards"
-    ))
+    )
 }
 
 /// Fails if the node's data directory is evidently not on this machine.
@@ -135,7 +134,7 @@ fn check_host(file: &Path, deployment: &Deployment, node: NodeIndex) -> Result<(
     let is_remote =
         |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_err() && !deployment.data_dir.exists();
     let why = match address.filter(is_remote) {
-        _ if read(&file_of(file))?.starts_with(CLIENT_HEADING) => {
+        _ if read_file(file)?.heading().starts_with(CLIENT_HEADING) => {
             format!("{} is for clients", file.display())
         }
         Some(address) => format!(
@@ -145,7 +144,7 @@ fn check_host(file: &Path, deployment: &Deployment, node: NodeIndex) -> Result<(
         ),
         None => return Ok(()),
     };
-    Err(CommandError::usage(format!(
+    Err(usage(format!(
         "{} was not replaced, because {why}\n  \
          help: run this command on the node's host, with the deployment file that the node runs from",
         deployment.node_name(node)
@@ -158,7 +157,7 @@ fn hindrance(
     protocol: &'static dyn Protocol,
     survey: &mut Survey,
     node: NodeIndex,
-    members: std::result::Result<Option<Vec<u32>>, String>,
+    members: Result<Option<Vec<u32>>>,
 ) -> Option<(String, &'static str)> {
     let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
     if survey.is_stopped() && (votes(protocol, seat.role) || has_state(survey.deployment(), seat)) {

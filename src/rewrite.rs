@@ -10,30 +10,31 @@ mod validate;
 pub(crate) use compare::Comparison;
 pub(crate) use original::{Original, read_plan};
 
-use crate::args::{MoreRewrite, Rewrite};
-use crate::exit::{CommandError, Exit, Result};
+use crate::args::Rewrite;
+use crate::exit::{Exit, Result, usage};
 use crate::generated::has_written;
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search};
 use anabranch_rewriter::plan::{self, Derivation, Plan};
+use anyhow::Context;
 use std::path::{Path, PathBuf};
 
 /// Runs the subcommand.
-pub fn run(args: &Rewrite, more: &MoreRewrite) -> Result {
+pub fn run(args: &Rewrite) -> Result {
     let plan = args.plan.as_deref().map(read_plan).transpose()?;
     if plan.is_none() && !args.auto {
         let message =
             "no plan was given\n  help: give one with `--plan PLAN.toml`, or let `--auto` choose one";
-        return Err(CommandError::usage(message));
+        return Err(usage(message));
     }
     let wanted = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
     let original = &Original::read(&args.file, wanted, None)?;
     let comparison = Comparison { effort: args.check, seed: args.seed, is_compiled_later: false };
-    let show = |derivation: &Derivation| match more.preconditions {
+    let show = |derivation: &Derivation| match args.preconditions {
         true => print!("{derivation:#}"),
         false => print!("{derivation}"),
     };
     let Some(mut plan) = plan else {
-        return auto(args, original, more, comparison, show);
+        return auto(args, original, comparison, show);
     };
     if let Some(file) = &original.deployment {
         // Prints a note for each role that the file lacks.
@@ -52,18 +53,14 @@ pub fn run(args: &Rewrite, more: &MoreRewrite) -> Result {
     write(args, original, &derivation, &plan, &checked)
 }
 
-fn auto(
-    args: &Rewrite,
-    original: &Original,
-    &MoreRewrite { nodes, ref assume, .. }: &MoreRewrite,
-    comparison: Comparison,
-    show: impl Fn(&Derivation),
-) -> Result {
+fn auto(args: &Rewrite, original: &Original, comparison: Comparison, show: impl Fn(&Derivation)) -> Result {
     let (base, sizes) = (original.as_deployed(), original.sizes(Default::default()));
-    nodes.map_or(Ok(()), |nodes| choose::check_budget(original, &sizes, nodes))?;
+    args.nodes.map_or(Ok(()), |nodes| choose::check_budget(original, &sizes, nodes))?;
     let subject = original.estimated(sizes);
-    let (search, mut limits) =
-        (Search::new(&subject), Limits { nodes, grants: Grant::named(assume), ..Limits::default() });
+    let (search, mut limits) = (
+        Search::new(&subject),
+        Limits { nodes: args.nodes, grants: Grant::named(&args.assume), ..Limits::default() },
+    );
     let show = |found: &Found, derivation: &Derivation| {
         println!(
             "# The chosen plan. To reuse it, save it to a file and pass that to --plan.\n{}",
@@ -98,7 +95,7 @@ fn auto(
 pub(crate) fn put(path: &Path, contents: impl AsRef<[u8]>) -> Result<()> {
     let written =
         path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(path, contents));
-    written.map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", path.display())))
+    written.with_context(|| format!("{} cannot be written", path.display()))
 }
 
 fn write(args: &Rewrite, original: &Original, derivation: &Derivation, plan: &Plan, checked: &str) -> Result {
@@ -108,7 +105,7 @@ fn write(args: &Rewrite, original: &Original, derivation: &Derivation, plan: &Pl
     // Do not overwrite the user's own files, such as the original protocol or the plan.
     let foreign = |path: &&PathBuf| std::fs::read_to_string(path).is_ok_and(|text| !has_written(&text));
     if let Some(path) = [&rules, &deployment].into_iter().find(foreign) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "{} already exists and was not written by `rewrite`, so nothing is written\n  help: choose another directory with `--out`, or give the plan another `name`",
             path.display()
         )));

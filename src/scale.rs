@@ -15,7 +15,7 @@ mod stored;
 mod worker;
 
 use crate::args::Scale;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage, with_help};
 use crate::rewrite::choose::{self, Chosen};
 use crate::rewrite::{Comparison, Original, compare};
 use crate::workload::read_workload;
@@ -170,7 +170,7 @@ pub fn run(args: &Scale) -> Result {
                 {
                     message += &format!("\n{}", compare::bug_report(&chosen.derivation));
                 }
-                return Err(CommandError { exit: Exit::Violation, message });
+                return Err(Exit::Violation.error(message));
             }
         };
         stage("Measuring");
@@ -187,7 +187,7 @@ pub fn run(args: &Scale) -> Result {
         if let Some(message) = measured.rejection().filter(|_| kept.is_none()) {
             let offers = choose::offers(&search, &limits, &chosen.found);
             offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
-            return Err(CommandError { exit: Exit::Violation, message });
+            return Err(Exit::Violation.error(message));
         }
         stage("Simulating failures of hosts");
         let availability = Availability::new(original, &chosen, bench.outages(&worker, &chosen));
@@ -211,7 +211,7 @@ fn is_sharded_by_command(plan: &Plan) -> bool {
 /// Refuses a workload in which some commands have no key.
 fn check_command_keys(profiled: &Profiled) -> Result<()> {
     match profiled.command_keys() {
-        [_, keyless] if keyless > 0.0 => Err(CommandError::usage(format!(
+        [_, keyless] if keyless > 0.0 => Err(usage(format!(
             "{:.1}% of the workload's commands have no key, and a sharded protocol does not accept them\n  \
              help: give them a key in `Machine::key`, or leave them out with `--workload FILE`",
             100.0 * keyless
@@ -230,7 +230,7 @@ fn rejection(verdict: Verdict) -> &'static str {
 /// The instance counts to plan for: from the workload, or else the deployment, or else the kept plan.
 fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> Result<Sizes> {
     if !original.base.relations.iter().any(|relation| matches!(relation.kind, RelationKind::Request(_))) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "`{}` takes no requests, so it has no throughput to measure",
             original.base.name
         )));
@@ -241,7 +241,7 @@ fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> R
         if let Some((wanted, deployed)) =
             instances.get(role).zip(deployed).filter(|(wanted, deployed)| *wanted < deployed)
         {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "the workload has {wanted} instances of `{role}`, but the deployment has {deployed}, and instances are never removed\n  help: remove `instances.{role}` from the workload"
             )));
         }
@@ -253,33 +253,26 @@ fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> R
     }
     let sizes = original.sizes(instances);
     match original.as_deployed().forbids(&sizes.instances) {
-        Some(require) => {
-            Err(CommandError::usage(format!("the numbers of instances violate `require {require}`")))
-        }
+        Some(require) => Err(usage(format!("the numbers of instances violate `require {require}`"))),
         None => Ok(sizes),
     }
 }
 
 /// Applies the plan that is kept in `--out` to the current protocol.
 fn keep(original: &Original, mut plan: Plan, sizes: &Sizes, args: &Scale) -> Result<(Plan, Derivation)> {
-    let help =
-        "\n  help: `--replan` searches for a new plan, which cannot use the data stored under this one";
+    let help = "`--replan` searches for a new plan, which cannot use the data stored under this one";
     for (role, instances) in &sizes.instances {
         plan.roles.entry(role.clone()).or_default().instances = Some(*instances);
     }
-    let derivation =
-        original.derive(&plan).map_err(|error| CommandError { message: error.message + help, ..error })?;
+    let derivation = original.derive(&plan).map_err(|error| with_help(error, help))?;
     let nodes = measure::nodes(&derivation, &plan);
     if nodes > args.nodes {
-        return Err(CommandError::usage(format!(
-            "the plan in {} needs {nodes} nodes{help}",
-            args.out.display()
-        )));
+        return Err(usage(format!("the plan in {} needs {nodes} nodes\n  help: {help}", args.out.display())));
     }
     Ok((plan, derivation))
 }
 
 fn predict(search: &Search<'_>, plan: &Plan, budgets: &[u32]) -> Result<(Prediction, Vec<Prediction>)> {
     let help = "the cost model cannot follow this plan\n  help: put its `cohash`, `carry` and `partial` steps last, or use `rewrite --plan`";
-    search.predict(plan, budgets).ok_or_else(|| CommandError::usage(help))
+    search.predict(plan, budgets).ok_or_else(|| usage(help))
 }

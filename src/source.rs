@@ -1,7 +1,7 @@
 //! Reading protocols from files: `protocol!` blocks of Rust files, or the bare text of one protocol.
 
 pub use crate::deployment::read;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, describe, usage};
 use anabranch::core::saved::BOM;
 use anabranch::deploy::parse_duration;
 use anabranch_lang::Outcome;
@@ -10,9 +10,11 @@ use anabranch_lang::ir::{Constant, Param, Place, Protocol, Tokens};
 use anabranch_lang::token::limits::STACK_BYTES;
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::eval::ty::Ty;
+use anyhow::Context;
 #[cfg(feature = "rewrite")]
 use proc_macro2::{TokenStream, TokenTree};
 use std::path::Path;
+use toml_edit::Value;
 
 /// Runs a subcommand with enough stack for all source within the language's limits. The whole subcommand moves to the
 /// new thread, because spans are valid only on the thread that parsed them.
@@ -55,7 +57,7 @@ fn begins(text: &str, word: &str) -> bool {
 /// Parses and checks all protocols in a file. Spans are relative to the start of the file, and imports to its
 /// directory.
 pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
-    let files = |named: &str| read(&path.with_file_name(named)).map_err(|error| error.message);
+    let files = |named: &str| read(&path.with_file_name(named)).map_err(|error| describe(&error));
     if is_bare(text) {
         return vec![anabranch_lang::driver::parse_str_with(text, &files)];
     }
@@ -70,7 +72,7 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
         if let Some(limit) = outcome.diagnostics.iter().find(|d| d.code == "limit") {
             let help = limit.help.as_ref().map_or(String::new(), |help| format!("\n  help: {help}"));
             let message = format!("{file}:{:?}: {}{help}", Place(limit.primary.0), limit.message);
-            return Err(CommandError { exit: Exit::Violation, message });
+            return Err(Exit::Violation.error(message));
         }
         match outcome
             .protocol
@@ -80,19 +82,19 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
             None => {
                 let message =
                     format!("a protocol in {file} has errors\n  help: see `anabranch check {file}`");
-                return Err(CommandError { exit: Exit::Violation, message });
+                return Err(Exit::Violation.error(message));
             }
         }
     }
     let names = found.iter().map(|p| p.name.clone()).collect::<Vec<_>>().join(", ");
     match (name, found.len()) {
-        (_, 0) => Err(CommandError::usage(format!("{file} contains no `protocol!` block"))),
+        (_, 0) => Err(usage(format!("{file} contains no `protocol!` block"))),
         (None, 1) => Ok(found.remove(0)),
-        (None, _) => Err(CommandError::usage(format!(
+        (None, _) => Err(usage(format!(
             "{file} contains several protocols\n  help: choose one with --protocol: {names}"
         ))),
         (Some(name), _) => found.into_iter().find(|p| p.name == name).ok_or_else(|| {
-            CommandError::usage(format!("{file} contains no protocol `{name}`\n  help: it contains {names}"))
+            usage(format!("{file} contains no protocol `{name}`\n  help: it contains {names}"))
         }),
     }
 }
@@ -142,14 +144,16 @@ fn modules_around(tokens: TokenStream, protocol: &str) -> Option<String> {
 }
 
 /// Converts a param's TOML value to the form of a default. Supports only simple types and lists of them.
-pub fn constant(protocol: &Protocol, param: &Param, value: &toml::Value) -> Option<Constant> {
-    fn rust(ty: &Ty, value: &toml::Value) -> Option<String> {
+pub fn constant(protocol: &Protocol, param: &Param, value: &Value) -> Option<Constant> {
+    fn rust(ty: &Ty, value: &Value) -> Option<String> {
         match (ty, value) {
-            (Ty::Str, toml::Value::String(text)) => Some(format!("String::from({text:?})")),
-            (Ty::Bytes, toml::Value::String(text)) => Some(format!("Bytes::from({text:?})")),
-            (Ty::Bool, toml::Value::Boolean(_)) => Some(value.to_string()),
-            (Ty::Int(width), toml::Value::Integer(n)) if width.holds((*n).into()) => Some(n.to_string()),
-            (Ty::List(ty), toml::Value::Array(items)) => {
+            (Ty::Str, Value::String(text)) => Some(format!("String::from({:?})", text.value())),
+            (Ty::Bytes, Value::String(text)) => Some(format!("Bytes::from({:?})", text.value())),
+            (Ty::Bool, Value::Boolean(flag)) => Some(flag.value().to_string()),
+            (Ty::Int(width), Value::Integer(n)) if width.holds((*n.value()).into()) => {
+                Some(n.value().to_string())
+            }
+            (Ty::List(ty), Value::Array(items)) => {
                 let items: Option<Vec<String>> = items.iter().map(|item| rust(ty, item)).collect();
                 Some(format!("vec![{}]", items?.join(", ")))
             }
@@ -167,11 +171,10 @@ pub fn write_output(from: &Path, path: &Path, text: &str) -> Result<()> {
     let is_input = path.canonicalize().is_ok_and(|path| from.canonicalize().is_ok_and(|from| from == path));
     let has_rules = |old: String| protocol_blocks(&old).is_ok_and(|blocks| !blocks.is_empty());
     if path.is_file() && (is_input || read(path).is_ok_and(has_rules)) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "{} is the input or contains a protocol, and would be overwritten: choose another output file",
             path.display()
         )));
     }
-    std::fs::write(path, text)
-        .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", path.display())))
+    std::fs::write(path, text).with_context(|| format!("{} cannot be written", path.display()))
 }

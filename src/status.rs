@@ -4,8 +4,8 @@ use crate::Protocols;
 use crate::args::{Format, Status};
 use crate::deploy::warnings::without_durability;
 use crate::deployment::{file_of, has_program, nodes, running};
-use crate::exit::{CommandError, Exit, Result};
-use crate::inspect::columns;
+use crate::exit::{Exit, Result, describe, usage};
+use crate::table::{self, columns};
 use anabranch::client::ConnectError;
 use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol, shard_of, shards};
@@ -28,10 +28,7 @@ const SILENT: Duration = Duration::from_secs(3);
 /// A node's clock is reported if it differs from this machine's by more than this.
 const SKEW: Duration = Duration::from_secs(60);
 
-/// The prefix of the error for an unreachable node. Other errors come from a node that runs, and so needs no start.
-const UNREACHABLE: &str = "no connection to";
-
-type Answer = std::result::Result<NodeStats, String>;
+type Answer = Result<NodeStats>;
 
 /// Runs the subcommand.
 pub fn run(args: &Status, protocols: &Protocols) -> Result {
@@ -41,7 +38,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
     };
     let wait = wait
         .map(Duration::from_millis)
-        .ok_or_else(|| CommandError::usage("`--wait` takes a duration\n  help: write it as 30s or 5min"))?;
+        .ok_or_else(|| usage("`--wait` takes a duration\n  help: write it as 30s or 5min"))?;
     let start = Instant::now();
     let (protocol, deployment) = loop {
         let (protocol, deployment) = running(&args.deployment, protocols)?;
@@ -50,7 +47,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         }
         // Automatically chosen ports are known only once all nodes are listening.
         if start.elapsed() >= wait {
-            return Err(CommandError::failure(ConnectError::NoAddresses.to_string()));
+            return Err(ConnectError::NoAddresses.into());
         }
         std::thread::sleep(Duration::from_millis(50));
     };
@@ -103,8 +100,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             has_program(&args.deployment).then(|| "see its program's log output for the cause".to_string())
         };
         if let Some(how) = how.or_else(program) {
-            let gone =
-                |row: &&Row| matches!(&row.state, State::Down(error) if error.starts_with(UNREACHABLE));
+            let gone = |row: &&Row| matches!(row.state, State::Unreachable(_));
             rows.iter().filter(gone).for_each(|row| _ = down.entry(row.name.clone()).or_insert(how.clone()));
         }
         let troubles = troubles(&rows, &down);
@@ -146,38 +142,29 @@ fn ask(
     let mut control: Option<Control> = None;
     loop {
         let began = Instant::now();
-        let connected = match control.take() {
-            Some(control) => Ok(control),
-            // Reload the addresses, because a restarted supervisor may have chosen other ports.
-            None => Deployment::load_running(path, protocol).map_err(|error| error.to_string()).and_then(
-                |mut deployment| {
+        let mut query = || -> Answer {
+            let mut connected = match control.take() {
+                Some(control) => control,
+                None => {
+                    // Reload the addresses, because a restarted supervisor may have chosen other ports.
+                    let mut deployment = Deployment::load_running(path, protocol)?;
                     deployment.follow(&moved());
-                    Control::connect(protocol, &deployment, node).map_err(words)
-                },
-            ),
-        };
-        let answer = connected.and_then(|mut connected| {
-            let heard = connected.directory().map_err(words)?;
+                    Control::connect(protocol, &deployment, node)?
+                }
+            };
+            let reported = connected.directory()?;
             // Merge only changes, not the node's deployment file: a wrong `spare` there would hide running nodes.
-            moved().merge(&heard.changes());
-            let stats = connected.stats().map_err(words)?;
+            moved().merge(&reported.changes());
+            let stats = connected.stats()?;
             control = Some(connected);
             Ok(stats)
-        });
+        };
+        let answer = query();
         let pause = if answer.is_ok() { EVERY } else { EVERY / 2 };
         if tell.send((node, at, answer)).is_err() || moved().address(node.0) != at {
             return;
         }
         std::thread::sleep(pause.saturating_sub(began.elapsed()));
-    }
-}
-
-fn words(error: QueryError) -> String {
-    match error {
-        QueryError::Connect(ConnectError::Unreachable { node, reason }) => {
-            format!("{UNREACHABLE} {node}: {reason}")
-        }
-        error => error.to_string(),
     }
 }
 
@@ -211,7 +198,12 @@ impl Seen {
     fn row(&self, began: Instant) -> Row {
         let state = match &self.answer {
             Some((at, Ok(stats))) if at.elapsed() < SILENT => State::Up(Box::new(stats.clone())),
-            Some((_, Err(error))) => State::Down(error.clone()),
+            Some((_, Err(error))) => match error.downcast_ref::<QueryError>() {
+                Some(QueryError::Connect(ConnectError::Unreachable { node, reason })) => {
+                    State::Unreachable(format!("no connection to {node}: {reason}"))
+                }
+                _ => State::Down(describe(error)),
+            },
             other => State::Silent(other.as_ref().map_or(began, |(at, _)| *at).elapsed()),
         };
         Row { name: self.name.clone(), state, rate: self.rate }
@@ -229,7 +221,9 @@ enum State {
     Up(Box<NodeStats>),
     /// The node has not responded for this long.
     Silent(Duration),
-    /// The node cannot be queried, for this reason.
+    /// There is no connection to the node, which may need a start.
+    Unreachable(String),
+    /// The node cannot be queried for another reason.
     Down(String),
 }
 
@@ -271,7 +265,7 @@ impl Row {
             State::Up(stats) if stats.hangs() => "HANGS",
             State::Up(_) => "starting",
             State::Silent(_) => "SILENT",
-            State::Down(_) => "DOWN",
+            State::Unreachable(_) | State::Down(_) => "DOWN",
         }
     }
 
@@ -301,14 +295,14 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
         let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
         match (&row.state, down.get(&row.name)) {
             // The node may have restarted since, or another program may have its port.
-            (State::Down(error), Some(how)) if !error.starts_with(UNREACHABLE) => {
+            (State::Down(error), Some(how)) => {
                 say(format!("{error}; it has not been ready since it last exited: {how}"));
             }
-            (State::Down(_), Some(how)) => {
+            (State::Unreachable(_), Some(how)) => {
                 say(format!("it exited, and is being restarted: {how}"));
             }
-            (State::Down(error), None) if !error.starts_with(UNREACHABLE) => say(error.clone()),
-            (State::Down(error), None) => {
+            (State::Down(error), None) => say(error.clone()),
+            (State::Unreachable(error), None) => {
                 say(format!("{error}; start the node, or check its supervisor's log output"));
             }
             // Another program may have the node's port.
@@ -404,8 +398,17 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
         rows.iter().filter_map(|row| row.rate).sum::<u64>(),
         size(up.iter().map(|stats| stats.rss_bytes).sum()),
     );
-    let head = ["node", "state", "incarnation", "uptime", "requests/s", "backlog", "not fsynced", "memory"];
-    let mut lines = vec![head.into_iter().chain(mixed.then_some("version")).map(str::to_string).collect()];
+    let mut lines = vec![table::row([
+        "node",
+        "state",
+        "incarnation",
+        "uptime",
+        "requests/s",
+        "backlog",
+        "not fsynced",
+        "memory",
+    ])];
+    lines[0].extend(mixed.then(|| "version".to_string()));
     for row in rows {
         let mut line = vec![row.name.clone(), row.word().to_string()];
         if let Some(stats) = row.stats() {
@@ -478,7 +481,8 @@ mod tests {
 
     #[test]
     fn a_removed_node_is_not_reported_as_down() {
-        let gone = Row { name: "b.1".into(), state: State::Down("no connection to b.1".into()), rate: None };
+        let gone =
+            Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None };
         let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(troubles(&rows, &BTreeMap::new()).is_empty());
@@ -532,7 +536,7 @@ mod tests {
         let rows = [
             up("a.0", &[("b.0", true, 3000), ("b.1", false, 0)]),
             up("b.0", &[("a.0", true, 0), ("b.1", false, 0)]),
-            Row { name: "b.1".into(), state: State::Down("no connection to b.1".into()), rate: None },
+            Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None },
         ];
         let down = BTreeMap::from([("b.1".to_string(), "no space is left".to_string())]);
         let text = screen("p", &rows, &troubles(&rows, &down));

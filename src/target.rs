@@ -15,16 +15,15 @@ mod update;
 pub(crate) use bundle::CLIENT_HEADING;
 
 use crate::args::{Deploy, Target};
-use crate::deployment::{file_of, read};
-use crate::exit::{CommandError, Exit, Result};
+use crate::deployment::read_file;
+use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::rescale::Task;
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::{Deployment, Installation, Resources};
+use anabranch::deploy::{Deployment, DeploymentFile, Installation, Resources};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use toml::Table;
 
 /// The port of every node in a container, where each node has its own IP address.
 const PORT: u16 = 7000;
@@ -34,9 +33,9 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
     if (args.stop || !args.nodes.is_empty()) && target != Target::Ssh {
         let message = "`--stop` and names of nodes work only with `--target ssh`\n  \
             help: for other targets, use `sh update.sh stop`, or their service manager";
-        return Err(CommandError::usage(message));
+        return Err(usage(message));
     }
-    let site = Site::new(args, protocol, deployment, &read(&file_of(&args.deployment))?)?;
+    let site = Site::new(args, protocol, deployment, &read_file(&args.deployment)?)?;
     if site.installation.name.is_none() && !args.stop {
         let name = if target == Target::Ssh { deployment.name.clone() } else { site.name() };
         eprintln!(
@@ -56,21 +55,21 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
 /// Rescales a deployment at a target, or writes a script for that.
 pub fn rescale(args: &Deploy, target: Target, task: &Task<'_>) -> Result {
     let change = task.change;
-    let mut site = Site::new(args, change.protocol, &change.deployment, &change.text)?;
+    let mut site = Site::new(args, change.protocol, &change.deployment, &change.new)?;
     site.is_rescale = true;
-    let tls = change.deployment.tls.iter().filter(|_| task.flags.volumes.is_none());
+    let tls = change.deployment.tls.iter().filter(|_| task.args.volumes.is_none());
     let holders = change.deployment.certificate_holders();
     let mut certificates = tls.flat_map(|tls| holders.iter().map(|holder| tls.join(format!("{holder}.pem"))));
     if let Some(missing) = certificates.find(|file| !file.exists()) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "{} is missing, so nothing was changed\n  help: run `anabranch certify {}`, with the `tls` directory of the old deployment",
             missing.display(),
-            change.file.display()
+            change.new.path().display()
         )));
     }
     match target {
-        Target::Ssh | Target::Compose if task.flags.volumes.is_some() => {
-            Err(CommandError::usage("`--volumes` is only for `--target systemd` and `kubernetes`"))
+        Target::Ssh | Target::Compose if task.args.volumes.is_some() => {
+            Err(usage("`--volumes` is only for `--target systemd` and `kubernetes`"))
         }
         Target::Ssh => ssh::rescale(&site, task),
         Target::Compose => compose::rescale(&site, task),
@@ -123,7 +122,7 @@ struct Site<'a> {
     deployment: &'a Deployment,
     installation: Installation,
     /// The deployment file as it is written.
-    source: Table,
+    source: DeploymentFile,
     program: PathBuf,
     instances: Vec<Instance>,
     /// The files are for a rescale, so `update.sh` must not be run alone.
@@ -131,22 +130,19 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    /// `text` is that of the deployment file.
     fn new(
         args: &'a Deploy,
         protocol: &'a dyn Protocol,
         deployment: &'a Deployment,
-        text: &str,
+        file: &DeploymentFile,
     ) -> Result<Site<'a>> {
-        let file = file_of(&args.deployment);
         Ok(Site {
             args,
             protocol,
             deployment,
-            installation: Installation::parse(&file, text)
-                .map_err(|errors| CommandError::usage(errors.to_string()))?,
-            source: bundle::parse_table(&file, text)?,
-            program: std::env::current_exe().map_err(|e| CommandError::failure(e.to_string()))?,
+            installation: file.installation().or_usage()?,
+            source: file.clone(),
+            program: std::env::current_exe()?,
             instances: instances(protocol, deployment),
             is_rescale: false,
         })
@@ -188,14 +184,12 @@ impl<'a> Site<'a> {
 
     fn hosts(&self) -> Result<Vec<Host>> {
         if let Some(problem) = self.deployment.lacks_addresses("nodes on several machines") {
-            return Err(CommandError::usage(problem));
+            return Err(usage(problem));
         }
         let resolved = self.deployment.addresses().unwrap_or_default();
-        let roles = self.deployment.roles.iter().filter_map(|role| self.source.get("roles")?.get(&role.name));
+        let names = self.deployment.roles.iter().flat_map(|role| bundle::hosts_of(&self.source, &role.name));
         let mut hosts = BTreeMap::new();
-        for ((node, address), name) in
-            self.nodes().into_iter().zip(resolved).zip(roles.flat_map(bundle::hosts_of))
-        {
+        for ((node, address), name) in self.nodes().into_iter().zip(resolved).zip(names) {
             hosts
                 .entry(address.ip())
                 .or_insert_with(|| Host { name: name.into(), nodes: Vec::new(), has_gateway: false })
@@ -216,14 +210,14 @@ impl<'a> Site<'a> {
     }
 
     /// The hosts, followed by those that only the `old` deployment file names.
-    fn hosts_with_old(&self, old: &Table) -> Result<Vec<Host>> {
+    fn hosts_with_old(&self, old: &DeploymentFile) -> Result<Vec<Host>> {
         let mut hosts = self.hosts()?;
-        let roles = old.get("roles").and_then(toml::Value::as_table).into_iter().flat_map(Table::values);
-        let listen = old.get("gateway").and_then(|gateway| gateway.get("listen")?.as_str()?.rsplit_once(':'));
+        let names = old.keys(&["roles"]).into_iter().flat_map(|role| bundle::hosts_of(old, &role));
+        let listen = old.string(&["gateway", "listen"]).and_then(|listen| listen.rsplit_once(':'));
         let gateway = listen.map(|(host, _)| host.trim_matches(['[', ']']));
         let gateway =
             gateway.filter(|name| !ip_of(name).is_some_and(|ip| ip.is_unspecified() || ip.is_loopback()));
-        for name in roles.flat_map(bundle::hosts_of).chain(gateway) {
+        for name in names.chain(gateway) {
             find_host(&hosts, name).unwrap_or_else(|| add_host(&mut hosts, name));
         }
         Ok(hosts)
@@ -304,10 +298,7 @@ impl<'a> Site<'a> {
         let sources = [&self.deployment.file, &self.deployment.storage];
         if sources.into_iter().flatten().any(|source| bundle::is_same_file(source, &path)) {
             let help = "choose another directory with `--out`";
-            return Err(CommandError::usage(format!(
-                "{} would be overwritten\n  help: {help}",
-                path.display()
-            )));
+            return Err(usage(format!("{} would be overwritten\n  help: {help}", path.display())));
         }
         bundle::replace(&path, text.as_bytes(), 0o644)?;
         eprintln!("written: {}", path.display());
@@ -332,9 +323,8 @@ fn add_host(hosts: &mut Vec<Host>, name: &str) -> usize {
 
 /// Quotes `text` as one word of a shell command.
 fn shell_word(text: &str) -> String {
-    let is_plain =
-        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "@:/._-".contains(c));
-    if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(text);
+    quoted.expect("only NUL bytes are refused").into_owned()
 }
 
 /// Quotes `text` as a YAML scalar.

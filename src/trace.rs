@@ -6,16 +6,17 @@
 use crate::Protocols;
 use crate::args::Trace;
 use crate::deployment::load;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
 use anabranch::logs::timestamp;
+use anyhow::Context;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The error for a deployment whose nodes write no traces.
-pub fn untraced(file: &std::path::Path) -> CommandError {
-    CommandError::usage(format!(
+pub fn untraced(file: &std::path::Path) -> anyhow::Error {
+    usage(format!(
         "{} has no `[traces]` section, so its nodes record no traces\n  \
          help: add `[traces]` with `one_in = 1000`, and restart the nodes one at a time",
         file.display()
@@ -66,13 +67,12 @@ struct Step {
 
 /// Reads the steps from all trace files in `dir`. Skips a line that is still being written.
 fn steps(dir: &Path) -> Result<Vec<Step>> {
-    let failed =
-        |error: std::io::Error| CommandError::failure(format!("{} cannot be read: {error}", dir.display()));
+    let failed = || format!("{} cannot be read", dir.display());
     let mut steps = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(failed)? {
-        let path = entry.map_err(failed)?.path();
+    for entry in std::fs::read_dir(dir).with_context(failed)? {
+        let path = entry.with_context(failed)?.path();
         if path.extension().is_some_and(|extension| extension == "jsonl") {
-            let text = std::fs::read_to_string(&path).map_err(failed)?;
+            let text = std::fs::read_to_string(&path).with_context(failed)?;
             steps.extend(text.lines().filter_map(|line| step(&serde_json::from_str(line).ok()?)));
         }
     }

@@ -7,8 +7,8 @@ use crate::Protocols;
 use crate::args::{RunName, Workflows, WorkflowsCommand};
 use crate::deploy::runtime;
 use crate::deployment::{nodes, running};
-use crate::exit::{CommandError, Exit, Result};
-use crate::inspect::columns;
+use crate::exit::{Exit, OrUsage, Result, usage};
+use crate::table::columns;
 use anabranch::client::{CallError, Client};
 use anabranch::control::{Control, QueryError};
 use anabranch::core::data::Schema;
@@ -18,7 +18,7 @@ use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use anabranch::json::{Json, parse};
 use anabranch::kept;
-use clap::ArgMatches;
+use anyhow::{Context, anyhow, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::path::Path;
@@ -30,19 +30,18 @@ type Rows = BTreeMap<&'static str, Vec<Value>>;
 type Read = fn(&mut Control, &str) -> std::result::Result<Vec<Value>, QueryError>;
 
 /// The error for a valid request that the nodes refuse.
-fn refused(message: String) -> CommandError {
-    CommandError { exit: Exit::Violation, message }
+fn refused(message: String) -> anyhow::Error {
+    Exit::Violation.error(message)
 }
 
-fn lacks(function: &str) -> CommandError {
-    CommandError::usage(format!(
+fn lacks(function: &str) -> anyhow::Error {
+    usage(format!(
         "this program has no function `{function}`\n  help: run this subcommand with the program that defines the function"
     ))
 }
 
-/// Runs the subcommand. `flags` includes the options that are not part of `args`.
-#[cfg_attr(not(feature = "protocols"), allow(unused_variables))]
-pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Result {
+/// Runs the subcommand.
+pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
     let asked = |name: &RunName, request: &str, more: &[Value]| -> Result<Value> {
         Asked::new(&name.deployment, protocols)?.ask(request, &name.run, more)
     };
@@ -84,7 +83,7 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
         }
         WorkflowsCommand::Signal { name, signal, value } => {
             if signal.is_empty() || signal.contains('/') {
-                return Err(CommandError::usage("a signal's name must not be empty or contain a `/`"));
+                return Err(usage("a signal's name must not be empty or contain a `/`"));
             }
             let runs = Asked::new(&name.deployment, protocols)?;
             let found = runs.find(&name.run)?;
@@ -96,15 +95,14 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
                 Some(schema) => runs.written(signal, &schema, value)?,
                 // Functions in other languages take any JSON.
                 None if elsewhere => {
-                    parse(value.as_bytes())
-                        .map_err(|why| CommandError::usage(format!("{value:?}: {why}")))?;
+                    parse(value.as_bytes()).with_context(|| format!("{value:?}")).or_usage()?;
                     Value::Bytes(kept::encode(&Json(value.clone())))
                 }
                 None if runs.inside(&format!("arguments of {function}")).is_none() => {
                     return Err(lacks(&function));
                 }
                 None => {
-                    return Err(CommandError::usage(format!(
+                    return Err(usage(format!(
                         "this program does not declare that `{function}` waits for `{signal}`\n  \
                          help: register the function with `.hears(..)`"
                     )));
@@ -124,7 +122,7 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
             done(name, took, &what, &format!("has another answer to {signal:?}"))
         }
         #[cfg(feature = "protocols")]
-        WorkflowsCommand::Serve { functions, dir, http } => serve::run(functions, dir, *http, flags),
+        WorkflowsCommand::Serve(args) => serve::run(args),
     }
 }
 
@@ -139,21 +137,19 @@ impl Asked {
         let (protocol, deployment) = running(file, protocols)?;
         if protocol.name() != "workflows" {
             let message = format!("{} deploys `{}`, which has no runs", file.display(), protocol.name());
-            return Err(CommandError::usage(message));
+            return Err(usage(message));
         }
         Ok(Asked { protocol, deployment })
     }
 
     /// Sends a request about a run. Returns the response's only column, or `Unit` if it has none.
     fn ask(&self, request: &str, run: &str, more: &[Value]) -> Result<Value> {
-        let failed = |error: String| CommandError::failure(error);
         let answer = runtime()?.block_on(async {
-            let client = Client::connect(self.protocol, &self.deployment).await;
-            let client = client.map_err(|error| failed(error.to_string()))?;
+            let client = Client::connect(self.protocol, &self.deployment).await?;
             let args: Vec<Value> = [Value::str(run)].into_iter().chain(more.iter().cloned()).collect();
             client.call(request, &args).await.map_err(|error| match error {
                 CallError::Refused(why) => refused(text(&why)),
-                CallError::NotSent(why) | CallError::Unknown(why) => failed(format!("{run}: {why}")),
+                CallError::NotSent(why) | CallError::Unknown(why) => anyhow!("{run}: {why}"),
             })
         })?;
         Ok(items(&answer).first().cloned().unwrap_or(Value::Unit))
@@ -173,15 +169,14 @@ impl Asked {
         let calls = self.protocol.calls();
         let call = calls.iter().find(|call| call.name == "advance");
         let (Some(call), Some(functions)) = (call, self.protocol.functions()) else {
-            return Err(CommandError::usage(
+            return Err(usage(
                 "this program has no workflow functions\n  help: run this subcommand with the program that defines them",
             ));
         };
         let mut input = Vec::new();
         for ((_, schema), argument) in call.args.iter().zip(&arguments) {
             let encoded = schema.encode(argument, &mut input);
-            encoded
-                .map_err(|_| CommandError::failure("the nodes run a different version than this program"))?;
+            encoded.ok().context("the nodes run a different version than this program")?;
         }
         // A panic in one run must not stop the check of the other runs.
         let hook = take_hook();
@@ -203,9 +198,8 @@ impl Asked {
     /// Parses a value that the user typed, and encodes it for a run. `of` names the function or signal in errors.
     fn written(&self, of: &str, schema: &Schema, text: &str) -> Result<Value> {
         let value = schema.parse(text, self.protocol.roles());
-        let value = value
-            .map_err(|error| CommandError::usage(format!("`{of}` takes `{schema}`: {error}\n  {text}")))?;
-        kept::encode_value(schema, &value).map(Value::Bytes).map_err(CommandError::usage)
+        let value = value.map_err(|error| usage(format!("`{of}` takes `{schema}`: {error}\n  {text}")))?;
+        kept::encode_value(schema, &value).map(Value::Bytes).or_usage()
     }
 
     /// Formats an encoded value for the user.
@@ -364,7 +358,7 @@ fn doing(state: &Value) -> (String, Option<&Value>) {
 fn show(runs: &Asked, run: &str) -> Result {
     let found = runs.find(run)?;
     let [function, args, born, state, steps] = items(&found) else {
-        return Err(CommandError::failure("the nodes run a different version than this program"));
+        bail!("the nodes run a different version than this program");
     };
     let list = match steps {
         Value::List(steps) => &steps[..],

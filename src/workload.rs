@@ -1,6 +1,6 @@
 //! The files of a measurement by `bench` or `scale`: its workload, and a directory for its nodes' data.
 
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use anabranch_lang::ir::{Protocol, RelationKind};
 use anabranch_measure::WorkloadFile;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ pub fn read_workload(path: &Path, protocol: &Protocol) -> Result<WorkloadFile> {
         requests.map(|r| (&*r.name, r.columns[1..].iter().map(|c| &*c.name).collect())).collect();
     let file = WorkloadFile::parse(&anabranch::core::saved::normalize(&crate::deployment::read(path)?));
     let file = file.and_then(|file| file.check_names(&roles, &requests).map(|()| file));
-    file.map_err(|error| CommandError::usage(format!("{}:{error}", path.display())))
+    file.map_err(|error| usage(format!("{}:{error}", path.display())))
 }
 
 /// A directory that is removed when this is dropped.

@@ -182,8 +182,10 @@ fn a_broken_pipe_exits_with_141() {
 #[test]
 fn the_reference_has_every_subcommand() {
     let page = include_str!("../docs/commands.md");
-    let command = <anabranch_cli::args::Arguments as clap::CommandFactory>::command();
-    for verb in command.get_subcommands().map(clap::Command::get_name) {
+    let help = text(&anabranch(&["--help"]).stdout);
+    let subcommands = crate::pinned::subcommands(&help);
+    assert!(subcommands.contains(&"gateway"), "{help}");
+    for verb in subcommands {
         assert!([' ', '`'].iter().any(|end| page.contains(&format!("| `{verb}{end}"))), "{verb}");
     }
 }

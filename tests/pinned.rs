@@ -13,23 +13,31 @@ fn fingerprints() {
     });
 }
 
+/// The subcommands that the output of `--help` lists.
+pub fn subcommands(help: &str) -> Vec<&str> {
+    let section =
+        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    // The further lines of a description are indented more deeply, and so give an empty name.
+    let names = section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    names.filter(|name| !["", "help"].contains(name)).collect()
+}
+
 /// Appends the help of a subcommand and of all subcommands below it.
-fn help_of(command: &clap::Command, path: &[&str], out: &mut String) {
+fn help_of(path: &[&str], out: &mut String) {
     let mut process = Command::new(env!("CARGO_BIN_EXE_anabranch"));
     let output = process.args(path).arg("--help").env_clear().env("COLUMNS", "100").output().unwrap();
     assert!(output.status.success(), "{path:?}");
     let text = String::from_utf8(output.stdout).unwrap();
     *out += &format!("$ {} --help\n{text}\n", [&["anabranch"], path].concat().join(" "));
-    for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
-        help_of(below, &[path, &[below.get_name()]].concat(), out);
+    for below in subcommands(&text) {
+        help_of(&[path, &[below]].concat(), out);
     }
 }
 
 #[test]
 fn help() {
     let mut text = String::new();
-    let command = <anabranch_cli::args::Arguments as clap::CommandFactory>::command();
-    help_of(&command.subcommands(["scale", "migrate"].map(clap::Command::new)), &[], &mut text);
+    help_of(&[], &mut text);
     insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
         insta::assert_snapshot!("help", text);
     });

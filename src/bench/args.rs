@@ -1,7 +1,7 @@
 //! The options of `anabranch bench`. The doc comments are the text of `--help`.
 
 use super::Format;
-use clap::{Args, Parser};
+use clap::Args;
 use std::path::PathBuf;
 
 /// `anabranch bench`
@@ -43,12 +43,6 @@ pub struct Bench {
     /// Output format; json prints all runs and comparisons as one document
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
-}
-
-// Further options of `bench`.
-#[derive(Parser, Debug)]
-#[cfg_attr(not(feature = "bench"), allow(dead_code))]
-pub(crate) struct MoreBench {
     /// A file with a mix of requests, the distributions of their arguments, instances and durability
     #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "arg", "payload"])]
     pub workload: Option<PathBuf>,

@@ -1,19 +1,13 @@
 //! The options of `anabranch gateway`. The doc comments are the text of `--help`.
 
-use super::{Format, address};
-use clap::Parser;
+use super::{Format, HttpAccess, address};
+use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-// Not a variant of `Command`: a new variant would break programs that match on that enum.
-/// Serve the requests of a running deployment over HTTP
-///
-/// Each request is `POST /NAME`, with its arguments as a JSON object. `GET /openapi.json` describes them all. The status
-/// is 200 for a response, 422 for a refusal, 503 if the request was not sent, and 424 if its outcome is unknown.
-#[derive(Debug, Parser)]
-#[command(name = "gateway")]
-#[cfg_attr(not(feature = "gateway"), allow(dead_code))]
-pub(crate) struct Gateway {
+/// `anabranch gateway`
+#[derive(Debug, Args)]
+pub struct Gateway {
     /// The deployment file; its `[gateway]` has the defaults of the address, the token and TLS
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
@@ -26,4 +20,6 @@ pub(crate) struct Gateway {
     /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info
     #[arg(long, value_enum, default_value_t)]
     pub log: Format,
+    #[command(flatten)]
+    pub access: HttpAccess,
 }

@@ -3,8 +3,10 @@
 use anabranch::client::Client;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{Deployment, Running};
+use anyhow::anyhow;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
@@ -12,7 +14,7 @@ use tokio::sync::watch;
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The current client, or why there has been none yet.
-pub(super) struct Nodes(watch::Receiver<Result<Client, String>>);
+pub(super) struct Nodes(watch::Receiver<Result<Client, Arc<anyhow::Error>>>);
 
 impl Nodes {
     /// Connects in the background, so that the gateway may start before the nodes.
@@ -22,7 +24,7 @@ impl Nodes {
         tls: Option<PathBuf>,
         timeout: Duration,
     ) -> Nodes {
-        let (publish, current) = watch::channel(Err("the nodes cannot be reached".into()));
+        let (publish, current) = watch::channel(Err(Arc::new(anyhow!("the nodes cannot be reached"))));
         tokio::spawn(async move {
             let mut connected = None;
             loop {
@@ -32,7 +34,7 @@ impl Nodes {
                         Ok(client) => (connected, _) = (now, publish.send_replace(Ok(client))),
                         // The earlier client may still reach the nodes.
                         Err(_) if connected.is_some() => {}
-                        Err(why) => _ = publish.send_replace(Err(why)),
+                        Err(why) => _ = publish.send_replace(Err(Arc::new(why))),
                     }
                 }
                 tokio::time::sleep(LOOK).await;
@@ -42,7 +44,7 @@ impl Nodes {
     }
 
     /// The client. Waits for the first one, at most for `timeout`.
-    pub async fn client(&self, timeout: Duration) -> Result<Client, String> {
+    pub async fn client(&self, timeout: Duration) -> Result<Client, Arc<anyhow::Error>> {
         if self.0.borrow().is_err() {
             let _ = tokio::time::timeout(timeout, self.0.clone().wait_for(Result::is_ok)).await;
         }
@@ -63,11 +65,10 @@ async fn connect(
     protocol: &'static dyn Protocol,
     file: PathBuf,
     timeout: Duration,
-) -> Result<Client, String> {
+) -> anyhow::Result<Client> {
     // Host names are resolved here.
-    let loaded = tokio::task::spawn_blocking(move || Deployment::load_running(&file, protocol)).await;
-    let deployment = loaded.map_err(|error| error.to_string())?.map_err(|errors| errors.to_string())?;
+    let deployment = tokio::task::spawn_blocking(move || Deployment::load_running(&file, protocol)).await??;
     let client =
         Client::connect_within(protocol, &deployment, (timeout / 2).min(Duration::from_secs(2))).await;
-    client.map(|client| client.with_timeout(timeout)).map_err(|error| error.to_string())
+    Ok(client?.with_timeout(timeout))
 }

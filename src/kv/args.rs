@@ -1,7 +1,7 @@
 //! The options of `anabranch kv`. The doc comments are the text of `--help`.
 
 use super::Format;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 /// `anabranch kv`
@@ -58,6 +58,9 @@ pub struct Kv {
     /// Distinguishes this store's shards from other stores'; generated at creation and kept in the data directory
     #[arg(long, hide = true)]
     pub id: Option<u32>,
+    /// Which pipelined commands of a connection keep their order: all, or those of each shard, which is much faster
+    #[arg(long, value_name = "SCOPE", default_value = "connection", value_parser = ["connection", "shard"])]
+    pub order: Option<String>,
 }
 
 /// The subcommands of `anabranch kv`
@@ -104,12 +107,4 @@ pub struct KvFile {
     /// File that contains the store's password
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-}
-
-// Further options of `kv`.
-#[derive(Parser, Debug)]
-pub(crate) struct MoreKv {
-    /// Which pipelined commands of a connection keep their order: all, or those of each shard, which is much faster
-    #[arg(long, value_name = "SCOPE", default_value = "connection", value_parser = ["connection", "shard"])]
-    pub order: Option<String>,
 }

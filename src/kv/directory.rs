@@ -2,11 +2,12 @@
 
 use super::deployments;
 use crate::args::Kv;
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, DeploymentFile, Installation};
 use anabranch::storage::sync_directories;
+use anyhow::{Context, anyhow, bail};
 use clap::{Args, FromArgMatches};
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
@@ -29,13 +30,13 @@ pub(super) fn hold_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
     }
 }
 
-fn is_a_copy(why: &str, group: &Deployment) -> CommandError {
-    CommandError::failure(format!(
+fn is_a_copy(why: &str, group: &Deployment) -> anyhow::Error {
+    anyhow!(
         "{why}: is {} a copy?\n  \
          help: stop the other store, or remove `{DEPLOYMENT}` from each shard's directory in the copy, which \
          then gets new ports",
         group.data_dir.display()
-    ))
+    )
 }
 
 /// Fails if nodes of `group` are already running, even without their supervisor.
@@ -72,19 +73,19 @@ pub(super) fn write_deployment_file(
     chosen: &mut Vec<TcpListener>,
 ) -> Result<()> {
     let file = group.data_dir.join(DEPLOYMENT);
-    let failed = |error: io::Error| CommandError::failure(format!("{}: {error}", file.display()));
+    let shown = || file.display().to_string();
     let known = match file.is_file() {
         true => {
             let known = Deployment::load(&file, protocol).map_err(|error| {
                 let help =
                     format!("fix {}, or remove it to have it regenerated with new ports", file.display());
-                CommandError::usage(format!("{}\n  help: {help}", error.to_string().trim_end()))
+                usage(format!("{}\n  help: {help}", error.to_string().trim_end()))
             })?;
             let shape = |it: &Deployment| {
                 format!("`{}` with {} member slots per role", it.name, it.roles[0].instances)
             };
             if has_nodes(&group.data_dir) && shape(&known) != shape(group) {
-                return Err(CommandError::failure(format!(
+                bail!(
                     "{} describes {}, but the store expects {} there\n  \
                      help: check that each shard's directory is in the right place, and that the file \
                      `{CLUSTER}` has the store's original `--nodes` and `--spare`. If the shards have names \
@@ -92,7 +93,7 @@ pub(super) fn write_deployment_file(
                     file.display(),
                     shape(&known),
                     shape(group)
-                )));
+                );
             }
             known.params.into_iter().for_each(|(name, value)| _ = group.params.entry(name).or_insert(value));
             known.roles
@@ -103,8 +104,8 @@ pub(super) fn write_deployment_file(
         let old = known.iter().find(|old| old.name == role.name).map_or(&[][..], |old| &old.addresses);
         role.addresses = old.to_vec();
         while role.addresses.len() < role.instances as usize {
-            let listener = free_port().map_err(failed)?;
-            let address = listener.local_addr().map_err(failed)?;
+            let listener = free_port().with_context(shown)?;
+            let address = listener.local_addr().with_context(shown)?;
             // Skip ports that are assigned to nodes that are not running yet.
             if !known.iter().any(|role| role.addresses.contains(&address)) {
                 role.addresses.push(address);
@@ -114,36 +115,42 @@ pub(super) fn write_deployment_file(
     }
     // In a copy of the data directory, a moved node that kept its port would respond to the original's clients.
     if known.is_empty() {
-        group.undo_moves().map_err(failed)?;
+        group.undo_moves().with_context(shown)?;
     }
-    let mut text = format!(
+    let mut new = DeploymentFile::new(&file, &group.protocol);
+    new.set_heading(
         "# Written by `anabranch kv` at each start, for `anabranch member`, `status` and the like.\n\
-         # Addresses and `installation` stay, and so do params that you add; other changes are lost.\n\
-         protocol = {:?}\nname = {:?}\ndurability = \"group-commit\"\ndata_dir = \".\"\n",
-        group.protocol, group.name
+         # Addresses and `installation` stay, and so do params that you add; other changes are lost.\n",
     );
+    new.set(&["name"], &group.name);
+    new.set(&["durability"], "group-commit");
+    new.set(&["data_dir"], ".");
     // An existing store keeps the names under which it may be installed.
     let installation = match file.is_file() {
         true => crate::deployment::installation(&file)?.name,
-        false => Some(anabranch::deploy::Installation::name_from(&group.name)),
+        false => Some(Installation::name_from(&group.name)),
     };
-    text.extend(installation.map(|name| format!("installation = {name:?}\n")));
+    installation.into_iter().for_each(|name| new.set(&["installation"], name));
     for (role, info) in group.roles.iter().zip(protocol.role_infos()) {
-        text += &format!("\n[roles.{}]\n", role.name);
         if info.whole.is_none() {
-            text += &format!("instances = {}\nspare = {}\n", role.instances, role.spare);
+            new.set(&["roles", &role.name, "instances"], i64::from(role.instances));
+            new.set(&["roles", &role.name, "spare"], i64::from(role.spare));
         }
-        let all: Vec<String> = role.addresses.iter().map(|address| format!("\"{address}\"")).collect();
-        text += &format!("addresses = [{}]\n", all.join(", "));
+        new.set_addresses(&role.name, &role.addresses);
     }
-    text += "\n[params]\n";
+    // The file ends with `[params]` even if there are none, so that users can append to it.
+    new.set(&["params", "placeholder"], true);
+    new.remove(&["params", "placeholder"]);
     for (name, value) in &group.params {
-        text += &match protocol.params().iter().any(|param| param.name == name && param.ty == "Duration") {
-            true => format!("{name} = \"{value:?}ms\"\n"),
-            false => format!("{name} = {value:?}\n"),
-        };
+        match protocol.params().iter().any(|param| param.name == name && param.ty == "Duration") {
+            true => new.set(&["params", name], format!("{value:?}ms")),
+            false => new.set(
+                &["params", name],
+                format!("{value:?}").parse::<toml_edit::Value>().with_context(shown)?,
+            ),
+        }
     }
-    keep(&group.data_dir, &file, text).map_err(failed)
+    keep(&group.data_dir, &file, new.to_string()).with_context(shown)
 }
 
 /// Replaces `file` atomically, and first creates its directory `folder` if necessary.
@@ -168,18 +175,18 @@ fn free_port() -> io::Result<TcpListener> {
 /// Locks `dir` against other processes for as long as the returned file is open.
 pub(super) fn hold(dir: &Path) -> Result<File> {
     let held = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
-    let held = held.map_err(|error| CommandError::failure(format!("{}: {error}", dir.display())))?;
+    let held = held.with_context(|| dir.display().to_string())?;
     match held.try_lock() {
         Err(TryLockError::WouldBlock) => {
             let begun = stored_options(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
             let files = begun.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
             let files: Vec<String> = files.map(|file| format!("--deployment {}", file.display())).collect();
-            Err(CommandError::failure(format!(
+            Err(anyhow!(
                 "another `anabranch kv` is already running the store in {}\n  \
                  help: to serve it on another port, pass `{}` instead of --dir",
                 dir.display(),
                 files.join(" ")
-            )))
+            ))
         }
         _ => Ok(held),
     }
@@ -197,7 +204,7 @@ pub(super) fn stored_options(dir: &Path) -> Result<Option<Kv>> {
             "write the options that the store was created with into this file, such as `--nodes 3 --shards 1 --spare 0`"
         }
     };
-    let failed = |why: &str| CommandError::failure(format!("{}: {why}\n  help: {help}", file.display()));
+    let failed = |why: &str| anyhow!("{}: {why}\n  help: {help}", file.display());
     let options = match std::fs::read_to_string(&file) {
         Err(error)
             if error.kind() == io::ErrorKind::NotFound && !has_nodes(dir) && !has_nodes(&dir.join("0")) =>
@@ -283,7 +290,7 @@ fn check_shard_dirs(dir: &Path, args: &Kv) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(CommandError::failure(why))
+    Err(anyhow!(why))
 }
 
 /// The options that cannot change after a store is created.
@@ -301,14 +308,14 @@ pub(super) fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
     let mut args = args.clone();
     if let Some(known) = stored_options(dir)? {
         if options(&known) != options(&args) {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "{} was created by `anabranch kv {}`\n  help: start it with those options, or choose another --dir",
                 dir.display(),
                 options(&known)
             )));
         }
         if args.spare > known.spare {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "{} was created with `--spare {}`, which cannot be increased\n  \
                  help: for more member slots, run `anabranch kv backup`, then `restore` into a new store",
                 dir.display(),

@@ -4,7 +4,7 @@ use super::directory::DEPLOYMENT;
 use crate::args::Kv;
 use crate::deploy::{Report, this_program};
 use crate::deployment::shared;
-use crate::exit::{CommandError, Result};
+use crate::exit::{OrUsage, Result};
 use anabranch::core::node::{NodeIndex, fate_of};
 use anabranch::core::session::directory::Directory;
 use anabranch::deploy::Deployment;
@@ -33,7 +33,7 @@ impl<'a> Members<'a> {
         let protocol = anabranch_kv::protocol(self.args.scaled);
         for (number, group) in self.groups.iter_mut().enumerate() {
             let (layout, infos) = (group.layout(), protocol.role_infos());
-            let read = group.directory().map_err(|error| CommandError::failure(error.to_string()))?;
+            let read = group.directory()?;
             let known = self.known[number].get_or_insert_with(|| read.clone());
             known.merge(&read);
             let before = group.addresses().unwrap_or_default();
@@ -54,7 +54,7 @@ impl<'a> Members<'a> {
                             program.args.push(format!("--group={}", group.name).into());
                         }
                         let nodes = Supervised::some(shared(protocol), group.clone(), program, &together)
-                            .map_err(|error| CommandError::usage(error.to_string()))?;
+                            .or_usage()?;
                         all.push((nodes, report));
                         self.who.push((number, node));
                     }

@@ -1,15 +1,11 @@
 //! The options of `anabranch migrate`. The doc comments are the text of `--help`.
 
-use clap::Parser;
+use clap::Args;
 use std::path::PathBuf;
 
-// Not a variant of `Command`: a new variant would break programs that match on that enum.
-/// Convert data directories from storage format 2 to the current format, while no node runs
-///
-/// The format 2 files stay in each data directory as `*.format2`. If the command is interrupted, run it again.
-#[derive(Debug, Parser)]
-#[command(name = "migrate")]
-pub(crate) struct Migrate {
+/// `anabranch migrate`
+#[derive(Debug, Args)]
+pub struct Migrate {
     /// The deployment file, with the instances and partitions that wrote the data
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,

@@ -13,11 +13,13 @@
 //! and decode the whole WAL. It converts the WAL only if there is exactly one.
 
 use super::relation::{Kind, Relation};
+use crate::exit::Result;
 use anabranch::core::code::{PUT, read_log};
 use anabranch::core::log::format2::Contents;
 use anabranch::core::log::{SnapshotChunks, push_tick};
 use anabranch::core::node::Node;
 use anabranch::core::wire::{Reader, WireError};
+use anyhow::{anyhow, bail};
 use std::collections::BTreeMap;
 
 /// For each format 2 tag, the position of its relation among the durable relations of the role.
@@ -27,12 +29,13 @@ const MISMATCH_HELP: &str = "migrate with a program that declares the durable re
                              program did, and change them afterwards";
 
 /// Converts format 2 contents to the current format. `relations` are those of `role`, in declaration order.
-pub fn convert(role: &str, relations: &[Relation], old: &Contents) -> Result<Contents, String> {
+pub fn convert(role: &str, relations: &[Relation], old: &Contents) -> Result<Contents> {
     let mut new = Contents { incarnation: old.incarnation, ..Contents::default() };
     if let Some((tick, body)) = &old.snapshot {
         new.snapshot = Some((*tick, convert_snapshot(relations, body)?));
     }
-    let records: Result<Vec<_>, WireError> = old.records.iter().map(|(_, body)| ticks_of(body)).collect();
+    let records: std::result::Result<Vec<_>, WireError> =
+        old.records.iter().map(|(_, body)| ticks_of(body)).collect();
     let records = records.map_err(mismatch)?;
     let tags = find_tags(role, relations, &records.concat())?;
     for ((tick, _), ticks) in old.records.iter().zip(records) {
@@ -51,7 +54,7 @@ pub fn convert(role: &str, relations: &[Relation], old: &Contents) -> Result<Con
 }
 
 /// Recovers a new node from converted contents, as a start would.
-pub fn replay(node: &mut dyn Node, contents: &Contents) -> Result<(), WireError> {
+pub fn replay(node: &mut dyn Node, contents: &Contents) -> std::result::Result<(), WireError> {
     if let Some((_, body)) = &contents.snapshot {
         node.restore(SnapshotChunks::from(body.clone()))?;
     }
@@ -63,12 +66,12 @@ pub fn replay(node: &mut dyn Node, contents: &Contents) -> Result<(), WireError>
     Ok(())
 }
 
-fn mismatch(error: WireError) -> String {
-    format!("the data does not match the durable relations of this program: {error}\n  help: {MISMATCH_HELP}")
+fn mismatch(error: WireError) -> anyhow::Error {
+    anyhow!("the data does not match the durable relations of this program: {error}\n  help: {MISMATCH_HELP}")
 }
 
 /// Splits a WAL record into the changes of its ticks.
-fn ticks_of(record: &[u8]) -> Result<Vec<&[u8]>, WireError> {
+fn ticks_of(record: &[u8]) -> std::result::Result<Vec<&[u8]>, WireError> {
     let (mut input, mut ticks) = (Reader::new(record), Vec::new());
     while !input.is_empty() {
         let length = u32::from_le_bytes(input.array()?);
@@ -77,18 +80,13 @@ fn ticks_of(record: &[u8]) -> Result<Vec<&[u8]>, WireError> {
     Ok(ticks)
 }
 
-fn convert_row(
-    relation: &Relation,
-    operation: u8,
-    input: &mut Reader<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), String> {
+fn convert_row(relation: &Relation, operation: u8, input: &mut Reader<'_>, out: &mut Vec<u8>) -> Result<()> {
     let row = relation.decode(operation, input).map_err(mismatch)?;
     relation.encode(operation, row, out)
 }
 
 /// Converts a row count and that many rows.
-fn convert_rows(relation: &Relation, input: &mut Reader<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+fn convert_rows(relation: &Relation, input: &mut Reader<'_>, out: &mut Vec<u8>) -> Result<()> {
     let rows = input.varint().map_err(mismatch)?;
     // Such rows take no bytes, so the end of the input would not stop the loop.
     if relation.columns.is_empty() && rows > 1 {
@@ -97,7 +95,7 @@ fn convert_rows(relation: &Relation, input: &mut Reader<'_>, out: &mut Vec<u8>) 
     (0..rows).try_for_each(|_| convert_row(relation, PUT, input, out))
 }
 
-fn convert_snapshot(relations: &[Relation], body: &[u8]) -> Result<Vec<u8>, String> {
+fn convert_snapshot(relations: &[Relation], body: &[u8]) -> Result<Vec<u8>> {
     let of_kind = |kind: Kind| relations.iter().filter(move |relation| relation.kind == kind);
     let (mut input, mut out) = (Reader::new(body), Vec::new());
     for table in of_kind(Kind::Table) {
@@ -111,15 +109,12 @@ fn convert_snapshot(relations: &[Relation], body: &[u8]) -> Result<Vec<u8>, Stri
 }
 
 /// Finds the only assignment of tags that decodes the changes of all `ticks`.
-fn find_tags(role: &str, relations: &[Relation], ticks: &[&[u8]]) -> Result<Tags, String> {
+fn find_tags(role: &str, relations: &[Relation], ticks: &[&[u8]]) -> Result<Tags> {
     let mut known = Tags::new();
     for (position, relation) in relations.iter().enumerate() {
         let Some(tag) = relation.tag else { continue };
         if !keeps_order(&known, tag, position) {
-            return Err(format!(
-                "tag {tag} of `{}` contradicts the order of the declarations",
-                relation.name
-            ));
+            bail!("tag {tag} of `{}` contradicts the order of the declarations", relation.name);
         }
         known.insert(tag, position);
     }
@@ -135,7 +130,7 @@ fn find_tags(role: &str, relations: &[Relation], ticks: &[&[u8]]) -> Result<Tags
             });
             let (tag, one, other) =
                 differing.expect("the search branches on a tag that both assignments have");
-            Err(format!(
+            Err(anyhow!(
                 "tag {tag} in the WAL is ambiguous: its rows fit both `{one}` and `{other}`\n  help: name the relation that \
                  the old program wrote, as in `--tag {role}.{one}={tag}`; `inspect` of the old program shows the rows"
             ))
@@ -206,7 +201,7 @@ mod tests {
     }
 
     /// Searches the tags of a WAL that has one entry for each of `tags`.
-    fn assignment(relations: &[Relation], tags: &[u64]) -> Result<Tags, String> {
+    fn assignment(relations: &[Relation], tags: &[u64]) -> Result<Tags> {
         let mut changes = Vec::new();
         for tag in tags {
             log(&mut changes, *tag, PUT);
@@ -218,15 +213,15 @@ mod tests {
     #[test]
     fn the_declaration_order_determines_the_tags() {
         let relations = variables(&["a", "b"]);
-        assert_eq!(assignment(&relations, &[12, 9, 12]), Ok(Tags::from([(9, 0), (12, 1)])));
-        assert!(assignment(&relations, &[9, 10, 11]).unwrap_err().contains("does not match"));
+        assert_eq!(assignment(&relations, &[12, 9, 12]).unwrap(), Tags::from([(9, 0), (12, 1)]));
+        assert!(assignment(&relations, &[9, 10, 11]).unwrap_err().to_string().contains("does not match"));
     }
 
     #[test]
     fn an_ambiguous_tag_is_refused_until_it_is_named() {
         let mut relations = variables(&["a", "b"]);
-        assert!(assignment(&relations, &[9]).unwrap_err().contains("`--tag leader.a=9`"));
+        assert!(assignment(&relations, &[9]).unwrap_err().to_string().contains("`--tag leader.a=9`"));
         relations[1].tag = Some(9);
-        assert_eq!(assignment(&relations, &[9]), Ok(Tags::from([(9, 1)])));
+        assert_eq!(assignment(&relations, &[9]).unwrap(), Tags::from([(9, 1)]));
     }
 }

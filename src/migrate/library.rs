@@ -39,7 +39,7 @@
 //! 6. **No old message arrives.** Nodes and clients of the two releases reject each other's handshakes.
 
 use super::relation::{Column, Kind, Relation, check_session_command};
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use anabranch::Req;
 use anabranch::core::data::{Data, Schema};
 use anabranch::core::log::format2::Owner;
@@ -48,6 +48,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch_protocols::kv::Command;
 use anabranch_protocols::{multi_paxos, two_pc};
+use anyhow::bail;
 
 /// A library protocol as release 9982fdd5 stored it.
 struct Released {
@@ -157,7 +158,7 @@ fn check_members(deployment: &Deployment) -> Result<()> {
     for (param, role) in [("acceptors", ACCEPTOR), ("replicas", REPLICA)] {
         let instances = deployment.roles[usize::from(role)].instances;
         if deployment.params.get(param).and_then(u64::from_value).is_some_and(|n| n < u64::from(instances)) {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "all {instances} {param} were voting members when the data was written, but the parameter `{param}` is \
                  lower\n  help: remove it; after the migration, `anabranch member` changes the membership"
             )));
@@ -173,8 +174,8 @@ fn dropped(name: &'static str, columns: Vec<Column>) -> Relation {
 
 fn ballot(deployment: &Deployment) -> Column {
     let majority = i128::from(deployment.roles[usize::from(ACCEPTOR)].instances / 2 + 1);
-    let upgrade = move |old: Value| -> std::result::Result<Value, String> {
-        let [round, proposer] = old.columns() else { return Err(format!("{old:?} is not a ballot")) };
+    let upgrade = move |old: Value| -> Result<Value> {
+        let [round, proposer] = old.columns() else { bail!("{old:?} is not a ballot") };
         let majority = if *round == Value::Int(0) { 0 } else { majority };
         Ok(Value::tuple([Value::Int(0), round.clone(), proposer.clone(), Value::Int(majority)]))
     };
@@ -183,7 +184,7 @@ fn ballot(deployment: &Deployment) -> Column {
 
 /// The value of a slot: a command, or a no-op.
 fn vote() -> Column {
-    let upgrade = |old: Value| -> std::result::Result<Value, String> {
+    let upgrade = |old: Value| -> Result<Value> {
         Ok(match check_session_command(old)? {
             Value::Option(Some(command)) => Value::Variant(0, "Ok".into(), [*command].into()),
             no_op => Value::Variant(1, "Err".into(), [no_op].into()),

@@ -4,12 +4,14 @@
 //! - A `Duration` was a number of milliseconds.
 //! - The snapshot of a `Sessions` state machine had no timestamps.
 
+use crate::exit::Result;
 use anabranch::core::code::{PUT, log};
 use anabranch::core::data::{Bytes, Data, Schema};
 use anabranch::core::node::{LoggedInfo, Protocol};
 use anabranch::core::sessions::REMEMBERED_FOR;
 use anabranch::core::value::Value;
 use anabranch::core::wire::{Reader, WireError, put_varint};
+use anyhow::{Context, bail};
 
 /// The kind of data that a relation stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +27,7 @@ pub enum Kind {
 }
 
 /// Converts a format 2 value to the current type of its column.
-pub type Upgrade = Box<dyn Fn(Value) -> Result<Value, String>>;
+pub type Upgrade = Box<dyn Fn(Value) -> Result<Value>>;
 
 /// A column as format 2 stored it.
 pub struct Column {
@@ -38,7 +40,7 @@ pub struct Column {
 impl Column {
     /// A column whose values need no conversion.
     pub fn plain(schema: Schema) -> Column {
-        Column { schema, upgrade: Box::new(Ok::<Value, String>) }
+        Column { schema, upgrade: Box::new(anyhow::Ok::<Value>) }
     }
 }
 
@@ -107,7 +109,11 @@ impl Relation {
     }
 
     /// Decodes an inserted row, or the key of a deleted row.
-    pub fn decode(&self, operation: u8, input: &mut Reader<'_>) -> Result<Vec<Value>, WireError> {
+    pub fn decode(
+        &self,
+        operation: u8,
+        input: &mut Reader<'_>,
+    ) -> std::result::Result<Vec<Value>, WireError> {
         let columns = match (operation, self.kind) {
             (PUT, _) => &self.columns[..],
             (_, Kind::Table) => &self.columns[..self.key],
@@ -117,13 +123,13 @@ impl Relation {
     }
 
     /// Appends a result of [`Relation::decode`] to `out`, as an entry of the current format.
-    pub fn encode(&self, operation: u8, row: Vec<Value>, out: &mut Vec<u8>) -> Result<(), String> {
+    pub fn encode(&self, operation: u8, row: Vec<Value>, out: &mut Vec<u8>) -> Result<()> {
         let Some(target) = &self.target else { return Ok(()) };
         log(out, target.tag.into(), operation);
         for ((value, column), (name, schema)) in row.into_iter().zip(&self.columns).zip(&target.columns) {
-            let in_column = |error: String| format!("column `{name}` of `{}`: {error}", self.name);
-            let value = (column.upgrade)(value).map_err(in_column)?;
-            schema.encode(&value, out).map_err(|mismatch| in_column(mismatch.to_string()))?;
+            let in_column = || format!("column `{name}` of `{}`", self.name);
+            let value = (column.upgrade)(value).with_context(in_column)?;
+            schema.encode(&value, out).with_context(in_column)?;
         }
         Ok(())
     }
@@ -158,16 +164,16 @@ fn is_session_command(schema: &Schema) -> bool {
 ///
 /// Format 2 clients numbered their requests from 1. `Sessions` reads these numbers as microseconds, and skips a request
 /// of an unknown session that is [`REMEMBERED_FOR`] older than the newest request. Below that limit it skips none.
-pub fn check_session_command(command: Value) -> Result<Value, String> {
+pub fn check_session_command(command: Value) -> Result<Value> {
     let limit = REMEMBERED_FOR.as_micros() as u64;
     if let Value::Option(Some(pair)) = &command
         && let [Value::Req(req), _] = pair.columns()
         && req.number >= limit
     {
-        return Err(format!(
+        bail!(
             "one client sent more than {limit} requests, and replaying them could skip requests of other clients\n  help: \
              restart the clients, and run the old program until each node has written a new snapshot"
-        ));
+        );
     }
     Ok(command)
 }
@@ -186,10 +192,11 @@ fn reply_schemas(protocol: &dyn Protocol) -> Vec<Schema> {
 
 /// Converts the snapshot of a `Sessions` with the first outcome type that decodes it. The state machine checks the
 /// result with the real type when the converted data is replayed.
-fn upgrade_sessions(snapshot: &Value, outcomes: &[Schema]) -> Result<Value, String> {
+fn upgrade_sessions(snapshot: &Value, outcomes: &[Schema]) -> Result<Value> {
     let converted = Bytes::from_value(snapshot)
         .and_then(|old| outcomes.iter().find_map(|outcome| add_timestamps(&old, outcome)));
-    let converted = converted.ok_or("the outcomes in this `Sessions` snapshot have the type of no reply")?;
+    let converted =
+        converted.context("the outcomes in this `Sessions` snapshot have the type of no reply")?;
     Ok(Value::Bytes(converted.into()))
 }
 

@@ -1,6 +1,6 @@
 //! Chooses where a new crate gets Anabranch from: the source that this program was installed from.
 
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use std::path::{Path, PathBuf};
 
 /// A source of Anabranch's packages.
@@ -20,14 +20,14 @@ impl Source {
         let found = path.join("runtime/Cargo.toml").is_file() && path.join("dsl/macros/Cargo.toml").is_file();
         let root = path.canonicalize().ok().filter(|_| found);
         root.map(Source::Checkout)
-            .ok_or_else(|| CommandError::usage(format!("{} is not a checkout of Anabranch", path.display())))
+            .ok_or_else(|| usage(format!("{} is not a checkout of Anabranch", path.display())))
     }
 
     /// The source that this program was built from.
     pub fn of_this_program() -> Result<Source> {
         // The directory in which a release was built does not exist on the user's machine.
         if option_env!("ANABRANCH_PREBUILT").is_some() {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "a new crate needs the sources of Anabranch, and they are not published yet\n  \
                  help: pass `--path CHECKOUT`, with a checkout of version {}",
                 env!("ANABRANCH_VERSION")
@@ -37,7 +37,7 @@ impl Source {
         // Cargo may delete its own checkouts at any time, so no manifest may point into them.
         if built_in.ancestors().nth(2).is_some_and(|cache| cache.ends_with("git/checkouts")) {
             return Source::recorded().ok_or_else(|| {
-                CommandError::usage(
+                usage(
                     "this program was built from a git repository, and Cargo's record of its URL was not found\n  \
                      help: run the program where `cargo install` put it, or clone the repository and pass `--path CLONE`",
                 )
@@ -48,7 +48,7 @@ impl Source {
         }
         // Anyone may own these names in a registry, so a missing checkout must not lead there.
         Source::checkout(built_in).map_err(|_| {
-            CommandError::usage(format!(
+            usage(format!(
                 "this program was built in {}, which is no checkout any more\n  help: pass `--path CHECKOUT`",
                 built_in.display()
             ))

@@ -1,6 +1,6 @@
 //! The options of `anabranch read-atomic`. The doc comments are the text of `--help`.
 
-use super::{Format, address};
+use super::{Format, HttpAccess, address};
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -71,4 +71,9 @@ pub struct ReadAtomic {
     /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info
     #[arg(long, value_enum, default_value_t)]
     pub log: Format,
+    #[command(flatten)]
+    pub access: HttpAccess,
+    /// With --status: the service's URL, if it serves TLS; SSL_CERT_FILE can name a private authority
+    #[arg(long, value_name = "URL", requires = "status", conflicts_with = "http")]
+    pub url: Option<String>,
 }

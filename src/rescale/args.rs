@@ -1,7 +1,7 @@
 //! The options of `anabranch rescale`. The doc comments are the text of `--help`.
 
 use super::{Format, Target};
-use clap::{Args, Parser};
+use clap::Args;
 use std::path::PathBuf;
 
 /// `anabranch rescale`
@@ -16,11 +16,6 @@ pub struct Rescale {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
-}
-
-// Further options of `rescale`.
-#[derive(Parser, Debug)]
-pub(crate) struct MoreRescale {
     /// The new deployment file, with other partitions, another plan or more shards
     #[arg(long, value_name = "NEW.toml", conflicts_with = "partitions", required_unless_present_any = ["partitions", "agent"])]
     pub to: Option<PathBuf>,

@@ -5,26 +5,23 @@
 
 use crate::Protocols;
 use crate::args::Target;
-use crate::deployment::{file_of, load, read};
-use crate::exit::{CommandError, Result};
+use crate::deployment::{read, read_file, resolve};
+use crate::exit::{OrUsage, Result, usage};
 use anabranch::core::node::Protocol;
-use anabranch::core::saved;
-use anabranch::deploy::{Deployment, Durability, Secret};
+use anabranch::deploy::{Deployment, DeploymentFile, Durability, Secret};
+use anyhow::Context;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf, absolute};
-use toml::{Table, Value};
+use std::path::{Path, absolute};
 
 /// An old and a new deployment.
 pub(crate) struct Change {
     /// The old protocol, which this program may lack, and its deployment file.
     pub from: String,
-    pub old: Table,
-    pub old_file: PathBuf,
+    pub old: DeploymentFile,
     pub protocol: &'static dyn Protocol,
     pub deployment: Deployment,
-    /// The new deployment file, and its text with the adopted keys.
-    pub file: PathBuf,
-    pub text: String,
+    /// The new deployment file, with the adopted keys.
+    pub new: DeploymentFile,
     adopted: Vec<String>,
 }
 
@@ -35,15 +32,14 @@ impl Change {
         target: Option<Target>,
         protocols: &Protocols,
     ) -> Result<Change> {
-        let (old_file, file) = (file_of(old_file), file_of(file));
-        let invalid = |problem: String| CommandError::usage(format!("{}: {problem}", old_file.display()));
-        let old: Table =
-            saved::normalize(&read(&old_file)?).parse().map_err(|error| invalid(format!("{error}")))?;
-        let key = |name: &str| old.get(name).and_then(Value::as_str);
-        let from = key("protocol").ok_or_else(|| invalid("the protocol is not named".into()))?.to_string();
-        let (protocol, written) = load(&file, protocols)?;
+        let old = read_file(old_file)?.canonical();
+        let (old_file, key) = (old.path(), |name: &str| old.string(&[name]));
+        let unnamed = || usage(format!("{}: the protocol is not named", old_file.display()));
+        let from = old.protocol_name().ok_or_else(unnamed)?.to_string();
+        let mut new = read_file(file)?;
+        let (file, (protocol, written)) = (new.path(), resolve(&new, protocols)?);
         if key("durability") == Some("off") || written.durability == Durability::Off {
-            return Err(CommandError::usage(
+            return Err(usage(
                 "with `durability = \"off\"` there is no data to convert\n  help: just deploy the new file",
             ));
         }
@@ -52,15 +48,14 @@ impl Change {
         if storage.as_ref().map(|path| path.canonicalize().ok())
             != written.storage.as_ref().map(|path| path.canonicalize().ok())
         {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "{} and {} differ in `storage`\n  help: a rescale leaves the data where it is, so give both the same",
                 old_file.display(),
                 file.display()
             )));
         }
 
-        let stem = old_file.file_stem().unwrap_or_default().to_string_lossy();
-        let name = key("name").or(key("installation")).unwrap_or(&stem);
+        let name = old.name();
         let mut keys = vec![("installation", key("installation").map(String::from))];
         if key("installation").is_none()
             && from != protocol.name()
@@ -90,62 +85,51 @@ impl Change {
         if let Some(events) = key("events_dir").filter(|_| written.events_dir.is_none()) {
             keys.push(("events_dir", path(events)));
         }
-        let (text, adopted) = adopt(&read(&file)?, &keys);
-        let deployment = Deployment::parse(&file, &text, protocol)
-            .map_err(|errors| CommandError::usage(errors.to_string()))?;
-        Ok(Change { from, old, old_file, protocol, deployment, file, text, adopted })
+        let adopted = adopt(&mut new, &keys);
+        let deployment = new.resolve(protocol).or_usage()?;
+        Ok(Change { from, old, protocol, deployment, new, adopted })
     }
 
     /// The `partitions` that the old file sets.
     pub fn old_partitions(&self) -> BTreeMap<String, u32> {
-        let roles = self.old.get("roles").and_then(Value::as_table).into_iter().flatten();
-        let partitions = |role: &Value| role.get("partitions")?.as_integer()?.try_into().ok();
-        roles.filter_map(|(name, role)| Some((name.clone(), partitions(role)?))).collect()
+        let partitions = |role: String| self.old.number(&["roles", &role, "partitions"]).map(|n| (role, n));
+        self.old.keys(&["roles"]).into_iter().filter_map(partitions).collect()
     }
 
     /// Writes the adopted keys to the new file.
     pub fn save(&self) -> Result<()> {
-        if self.adopted.is_empty() || read(&self.file)? == self.text {
+        if self.adopted.is_empty() || read(self.new.path())? == self.new.to_string() {
             return Ok(());
         }
-        let (file, old) = (self.file.display(), self.old_file.display());
-        anabranch::storage::write_atomically(&self.file, &self.text)
-            .map_err(|error| CommandError::failure(format!("{file} cannot be written: {error}")))?;
+        let (file, old) = (self.new.path().display(), self.old.path().display());
+        self.new.write().with_context(|| format!("{file} cannot be written"))?;
         eprintln!("note: {file} continues {old}, so it now has {}", self.adopted.join(", "));
         Ok(())
     }
 }
 
-/// Sets or removes top-level keys in the text of a deployment file. Returns it with a description of each change.
-fn adopt(file: &str, keys: &[(&str, Option<String>)]) -> (String, Vec<String>) {
-    let text = saved::normalize(file);
-    let (table, mut lines) =
-        (text.parse::<Table>().unwrap_or_default(), Vec::from_iter(text.lines().map(String::from)));
+/// Sets or removes top-level keys. Returns a description of each change.
+fn adopt(file: &mut DeploymentFile, keys: &[(&str, Option<String>)]) -> Vec<String> {
     let mut changes = Vec::new();
-    for (key, value) in
-        keys.iter().filter(|(key, value)| table.get(*key).and_then(Value::as_str) != value.as_deref())
-    {
-        // These keys occur only at the top level, which precedes all tables.
-        let top = lines.iter().position(|line| line.trim_start().starts_with('[')).unwrap_or(lines.len());
-        let find = |key: &str| {
-            lines[..top].iter().position(|line| line.split('=').next().map(str::trim) == Some(key))
-        };
-        let place = match find(key) {
-            Some(at) => at..at + 1,
-            None => find("protocol").map_or(0..0, |at| at + 1..at + 1),
-        };
-        let line = value.as_ref().map(|value| format!("{key} = {}", Value::from(&**value)));
-        changes.push(line.as_ref().map_or(format!("no `{key}`"), |line| format!("`{line}`")));
-        lines.splice(place, line);
+    for (key, value) in keys {
+        match value.as_deref() {
+            value if file.string(&[key]) == value => {}
+            Some(value) => {
+                file.set(&[key], value);
+                changes.push(format!("`{key} = {}`", toml_edit::Value::from(value)));
+            }
+            None => {
+                file.remove(&[key]);
+                changes.push(format!("no `{key}`"));
+            }
+        }
     }
-    let text =
-        if changes.is_empty() { file.to_string() } else { saved::like(file, &(lines.join("\n") + "\n")) };
-    (text, changes)
+    changes
 }
 
 #[cfg(test)]
 mod tests {
-    use super::adopt;
+    use super::*;
 
     #[test]
     fn keys_are_set_and_removed_above_the_tables() {
@@ -155,12 +139,11 @@ mod tests {
             ("name", Some("a \"b\"".to_string())),
             ("data_dir", Some("x".to_string())),
         ];
-        let (text, changes) = adopt(file, &keys);
-        assert_eq!(
-            text,
-            "# ours\nprotocol = \"p\"\nname = 'a \"b\"'\ndata_dir = \"x\"\n\n[params]\nname = \"stays\"\n"
-        );
-        assert_eq!(changes.len(), 2);
-        assert_eq!(adopt(&text, &keys), (text.clone(), Vec::new()));
+        let mut file = DeploymentFile::parse(Path::new("new.toml"), file).unwrap();
+        assert_eq!(adopt(&mut file, &keys), ["no `installation`", "`name = 'a \"b\"'`"]);
+        let text =
+            "# ours\nprotocol = \"p\"\ndata_dir = \"x\"\nname = 'a \"b\"'\n\n[params]\nname = \"stays\"\n";
+        assert_eq!(file.to_string(), text);
+        assert!(adopt(&mut file, &keys).is_empty() && file.to_string() == text);
     }
 }

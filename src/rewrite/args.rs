@@ -1,7 +1,7 @@
 //! The options of `anabranch rewrite`. The doc comments are the text of `--help`.
 
 use super::ASSUMPTIONS;
-use clap::{Args, Parser, ValueEnum};
+use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
 /// `anabranch rewrite`
@@ -31,6 +31,15 @@ pub struct Rewrite {
     /// Seed for the requests and event orders of the comparison
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub seed: u64,
+    /// With --auto: the number of machines; without it, each role that has a key gets three partitions
+    #[arg(long, value_name = "N", requires = "auto", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub nodes: Option<u32>,
+    /// With --auto: kinds of assumptions that the plan may make
+    #[arg(long, value_name = "KIND,…", requires = "auto", value_delimiter = ',', value_parser = ASSUMPTIONS)]
+    pub assume: Vec<String>,
+    /// Also print the preconditions that were checked for each step
+    #[arg(long)]
+    pub preconditions: bool,
 }
 
 /// How thoroughly a scaled protocol is compared with the original.
@@ -43,19 +52,4 @@ pub enum Effort {
     Quick,
     /// Compare for a few minutes.
     Long,
-}
-
-// Further options of `rewrite`.
-#[derive(Parser, Debug)]
-#[cfg_attr(not(feature = "rewrite"), allow(dead_code))]
-pub(crate) struct MoreRewrite {
-    /// With --auto: the number of machines; without it, each role that has a key gets three partitions
-    #[arg(long, value_name = "N", requires = "auto", value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub nodes: Option<u32>,
-    /// With --auto: kinds of assumptions that the plan may make
-    #[arg(long, value_name = "KIND,…", requires = "auto", value_delimiter = ',', value_parser = ASSUMPTIONS)]
-    pub assume: Vec<String>,
-    /// Also print the preconditions that were checked for each step
-    #[arg(long)]
-    pub preconditions: bool,
 }

@@ -2,7 +2,7 @@
 
 use super::compare::plan_of;
 use super::{Comparison, Original};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, describe, usage};
 use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::plan::search::{Found, Grant, LEAST_GAIN, Limits, Prediction, Search, Sizes};
 use anabranch_rewriter::plan::{self, Derivation};
@@ -50,7 +50,7 @@ pub fn check_budget(original: &Original, sizes: &Sizes, nodes: u32) -> Result<()
     let each: Vec<String> =
         roles().map(|role| format!("{} {}", instances(role), p.role(role).name)).collect();
     match nodes < needed {
-        true => Err(CommandError::usage(format!(
+        true => Err(usage(format!(
             "`{}` already needs {needed} nodes ({}), and instances are never removed\n  help: pass a larger `--nodes`",
             p.name,
             each.join(", ")
@@ -90,7 +90,7 @@ pub fn best(
         match rejected.assumption {
             _ if attempts == ATTEMPTS => return Err(rejected.error),
             Some(assumption) => limits.refuted_assumptions.push(*assumption),
-            None if rejected.error.exit == Exit::Violation => {
+            None if Exit::of(&rejected.error) == Exit::Violation => {
                 let differs = |last: &usize| {
                     plan::apply(&original.as_deployed(), &plan_of(&derivation, last + 1))
                         .is_ok_and(|shorter| comparison.differs(original, &shorter))
@@ -101,7 +101,10 @@ pub fn best(
             }
             None => return Err(rejected.error),
         }
-        println!("\nThis plan is rejected: {}\nSearching for the next best plan.\n", rejected.error.message);
+        println!(
+            "\nThis plan is rejected: {}\nSearching for the next best plan.\n",
+            describe(&rejected.error)
+        );
     }
 }
 
@@ -176,7 +179,7 @@ pub fn explain_no_gain(original: &Original, found: &Found, offers: &[Offer]) {
 }
 
 /// The error for a search in which no plan gains. Also prints the obstacles and offers.
-pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> CommandError {
+pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> anyhow::Error {
     explain_no_gain(original, found, offers);
     let message = format!(
         "no plan raises the throughput of `{}`, so nothing is written\n  {}\n  help: `anabranch explain --details {}` gives the reasons",
@@ -184,5 +187,5 @@ pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> Co
         bottleneck(original, &found.prediction),
         original.file.display()
     );
-    CommandError { exit: Exit::Violation, message }
+    Exit::Violation.error(message)
 }

@@ -2,7 +2,7 @@
 
 use super::Original;
 use crate::args::Effort;
-use crate::exit::{CommandError, Exit};
+use crate::exit::Exit;
 use crate::source;
 use anabranch_lang::ir::{Constant, Protocol};
 use anabranch_rewriter::Assumption;
@@ -23,7 +23,7 @@ pub struct Comparison {
 
 /// Why a result must not be written.
 pub struct Rejected {
-    pub error: CommandError,
+    pub error: anyhow::Error,
     /// The assumption that a run contradicted, or that could not be tested.
     pub assumption: Option<Box<Assumption>>,
     /// The index of the derivation's step that is at fault, if that is known.
@@ -33,7 +33,7 @@ pub struct Rejected {
 impl Rejected {
     pub fn new(exit: Exit, message: String, assumption: Option<&Assumption>) -> Rejected {
         Rejected {
-            error: CommandError { exit, message },
+            error: anyhow::Error { exit, message },
             assumption: assumption.cloned().map(Box::new),
             step: None,
         }
@@ -151,16 +151,16 @@ impl Comparison {
     /// The options of the comparison, which uses the deployment's params. Prints those params if `tell` is set.
     fn wanted(self, original: &Original, derivation: &Derivation, tell: bool) -> Option<Options> {
         let (base, budget) = (&original.base, self.budget()?);
-        let deployed = |(name, value): (&String, &toml::Value)| -> Option<(String, Constant)> {
-            let param = base.params.iter().find(|param| param.name == *name);
-            let constant = param.and_then(|param| source::constant(base, param, value));
+        let deployed = |(name, value): (String, toml_edit::Value)| -> Option<(String, Constant)> {
+            let param = base.params.iter().find(|param| param.name == name);
+            let constant = param.and_then(|param| source::constant(base, param, &value));
             if tell {
                 let how = if constant.is_some() { "checked with" } else { "NOT checked with" };
                 println!("{how} `{name} = {value}` of the crate's deployment.toml");
             }
-            Some((name.clone(), constant?))
+            Some((name, constant?))
         };
-        let params = original.deployment.as_ref().and_then(|file| file.params());
+        let params = original.deployment.as_ref().map(|file| file.params());
         let defaults = params.into_iter().flatten().filter_map(deployed).collect();
         let crashes = assumes_crashes(derivation).then_some(0);
         let tables = Some(derivation.tables(base));

@@ -1,54 +1,64 @@
 //! The deployment file of a scaled protocol: the original's settings, with the plan's numbers of nodes.
 
-use crate::exit::{CommandError, Result};
-use crate::source;
+use crate::deployment::read_file;
+use crate::exit::{Result, usage};
+use anabranch::deploy::{DeploymentFile, Installation};
 use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use std::path::{Component, Path, PathBuf};
-use toml::{Table, Value};
+use toml_edit::Value;
 
 /// The original's deployment file.
-pub struct DeploymentFile {
+pub struct OriginalDeployment {
     /// The directory against which the file's relative paths are resolved.
     directory: PathBuf,
-    table: Table,
+    file: DeploymentFile,
 }
 
-impl DeploymentFile {
+impl OriginalDeployment {
     /// The given file; or else `deployment.toml` or `PROTOCOL.toml` of the source's crate, if it deploys the protocol.
-    pub fn find(source: &Path, protocol: &str, given: Option<&Path>) -> Result<Option<DeploymentFile>> {
+    pub fn find(source: &Path, protocol: &str, given: Option<&Path>) -> Result<Option<OriginalDeployment>> {
         let source = source.canonicalize().unwrap_or_default();
         let root = source.ancestors().find(|directory| directory.join("Cargo.toml").exists());
         let own = root
             .into_iter()
             .flat_map(|root| ["deployment", protocol].map(|name| root.join(format!("{name}.toml"))));
         for path in given.map(PathBuf::from).into_iter().chain(own.filter(|path| path.exists())) {
-            let table = source::read_normalized(&path)?.parse::<Table>();
-            let table = table.map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))?;
-            if table.get("protocol").and_then(Value::as_str) == Some(protocol) {
-                let directory = std::path::absolute(&path).unwrap_or_default().with_file_name("");
-                return Ok(Some(DeploymentFile { directory, table }));
+            let file = read_file(&path)?.canonical();
+            if file.protocol_name() == Some(protocol) {
+                let directory = std::path::absolute(file.path()).unwrap_or_default().with_file_name("");
+                return Ok(Some(OriginalDeployment { directory, file }));
             }
             if given.is_some() {
-                return Err(CommandError::usage(format!("{} does not deploy `{protocol}`", path.display())));
+                return Err(usage(format!("{} does not deploy `{protocol}`", path.display())));
             }
         }
         Ok(None)
     }
 
-    pub fn params(&self) -> Option<&Table> {
-        self.table.get("params")?.as_table()
+    /// The value of a param, without the spaces around it.
+    pub fn param(&self, name: &str) -> Option<Value> {
+        Some(self.file.get(&["params", name])?.clone().into_value().ok()?.decorated("", ""))
+    }
+
+    /// All params, ordered by name.
+    pub fn params(&self) -> Vec<(String, Value)> {
+        let with_value = |name: String| self.param(&name).map(|value| (name, value));
+        self.file.keys(&["params"]).into_iter().filter_map(with_value).collect()
     }
 
     /// The features of `anabranch-cli` that these settings need.
     pub fn features(&self) -> Vec<&'static str> {
         let all = [("tls", "tls"), ("storage", "log-storage"), ("gateway", "gateway")];
-        all.into_iter().filter(|(key, _)| self.table.contains_key(*key)).map(|(_, feature)| feature).collect()
+        all.into_iter()
+            .filter(|(key, _)| self.file.get(&[key]).is_some())
+            .map(|(_, feature)| feature)
+            .collect()
     }
 
     /// The directories with the nodes' data and keys.
     pub fn private_directories(&self) -> Vec<PathBuf> {
-        let named = |key: &str| self.table.get(key).and_then(Value::as_str);
+        let named = |key: &str| self.file.string(&[key]);
         let all = [named("data_dir").or(Some("data")), named("events_dir"), named("tls")];
         let all = all.into_iter().flatten().map(|path| resolved(&self.directory.join(path)));
         all.filter(|path| !resolved(&self.directory).starts_with(path)).collect()
@@ -56,125 +66,117 @@ impl DeploymentFile {
 
     /// The number under `key` in a role's table.
     pub fn number(&self, role: &str, key: &str) -> Option<u32> {
-        self.role(role)?.get(key)?.as_integer()?.try_into().ok()
+        self.file.number(&["roles", role, key])
     }
 
-    fn role(&self, role: &str) -> Option<&Table> {
-        self.table.get("roles")?.get(role)?.as_table()
-    }
-
-    /// Adapts the settings to a scaled protocol, for a file in the directory `out`. `planned` has the numbers of nodes.
-    fn carry_over(&self, scaled: &Protocol, planned: &Table, out: &Path) -> Table {
-        let mut table = self.table.clone();
-        let text = |table: &Table, key: &str| table.get(key).and_then(Value::as_str).map(str::to_owned);
+    /// Adapts the settings to a scaled protocol, for a file in the directory `out`.
+    pub fn carry_over(&self, derivation: &Derivation, plan: &Plan, out: &Path) -> DeploymentFile {
+        let (old, mut new, scaled) = (&self.file, self.file.clone(), &derivation.protocol);
         // The scaled nodes would reject the original's data, so use other locations. In log storage, the deployment's
         // name determines the location.
-        if text(&table, "protocol").as_ref() != Some(&scaled.name) {
-            let data = text(&table, "data_dir").unwrap_or("data".into());
-            table.insert("data_dir".into(), format!("{}-{}", data.trim_end_matches('/'), scaled.name).into());
-            if let Some(name) = text(&table, "installation") {
-                let name = anabranch::deploy::Installation::name_from(&format!("{name}-scaled"));
-                table.insert("installation".into(), name.into());
+        if old.protocol_name() != Some(scaled.name.as_str()) {
+            let data = old.string(&["data_dir"]).unwrap_or("data");
+            new.set(&["data_dir"], format!("{}-{}", data.trim_end_matches('/'), scaled.name));
+            if let Some(name) = old.string(&["installation"]) {
+                new.set(&["installation"], Installation::name_from(&format!("{name}-scaled")));
             }
-            if let Some(name) = text(&table, "name").filter(|_| table.contains_key("storage")) {
-                table.insert("name".into(), format!("{name}-scaled").into());
-            }
-        }
-        table.insert("protocol".into(), scaled.name.clone().into());
-        for (key, scheme) in [("tls", ""), ("secret", ""), ("storage", "log://")] {
-            if let Some(path) = text(&table, key).as_deref().and_then(|path| path.strip_prefix(scheme))
-                && Path::new(path).is_relative()
-            {
-                table.insert(
-                    key.into(),
-                    format!("{scheme}{}", relative(out, &self.directory.join(path)).display()).into(),
-                );
+            if let Some(name) = old.string(&["name"]).filter(|_| old.get(&["storage"]).is_some()) {
+                new.set(&["name"], format!("{name}-scaled"));
             }
         }
-        let gateway = table.get_mut("gateway").and_then(Value::as_table_mut).into_iter().flatten();
-        for (_, file) in gateway.filter(|(key, _)| *key != "listen") {
-            if let Some(path) = file.as_str().filter(|path| Path::new(path).is_relative()) {
-                *file = relative(out, &self.directory.join(path)).display().to_string().into();
+        new.set(&["protocol"], &scaled.name);
+        let mut rebase = |keys: &[&str], scheme: &str| {
+            let path = old.string(keys).and_then(|path| path.strip_prefix(scheme));
+            if let Some(path) = path.filter(|path| Path::new(path).is_relative()) {
+                new.set(keys, format!("{scheme}{}", relative(out, &self.directory.join(path)).display()));
             }
+        };
+        rebase(&["tls"], "");
+        rebase(&["secret"], "");
+        rebase(&["storage"], "log://");
+        for key in old.keys(&["gateway"]).iter().filter(|key| *key != "listen") {
+            rebase(&["gateway", key], "");
         }
-        table.insert("roles".into(), self.roles(scaled, planned).into());
-        table
+        new.retain(&["roles"], |name| scaled.roles.iter().any(|role| role.name == name));
+        set_sizes(&mut new, derivation, plan);
+        self.place_nodes(&mut new, derivation, plan);
+        let mut new = new.canonical();
+        new.set_heading(emit::deployment(derivation, plan).split_inclusive('\n').next().unwrap_or_default());
+        new
     }
 
-    fn roles(&self, scaled: &Protocol, planned: &Table) -> Table {
-        let planned = |role: &str| {
-            planned.get("roles").and_then(|roles| roles.get(role)?.as_table().cloned()).unwrap_or_default()
+    /// Gives parts the durability of their role. New nodes get free ports on the host of their instance, until the user
+    /// assigns machines.
+    fn place_nodes(&self, new: &mut DeploymentFile, derivation: &Derivation, plan: &Plan) {
+        let (old, scaled, instances) = (&self.file, &derivation.protocol, emit::instances(derivation, plan));
+        let all = old.keys(&["roles"]).into_iter().flat_map(|role| old.addresses(&role));
+        let mut port: u32 =
+            all.filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).max().unwrap_or(0);
+        let of_instance = |role: &str, instance: usize| {
+            let size = self.number(role, "partitions").unwrap_or(1).max(1) as usize;
+            old.addresses(role).chunks(size).nth(instance).unwrap_or_default().to_vec()
         };
-        let number =
-            |role: &str, key: &str| planned(role).get(key).and_then(Value::as_integer).unwrap_or(1) as usize;
-        let all = self.table.get("roles").and_then(Value::as_table).into_iter().flatten();
-        let ports = all
-            .flat_map(|(role, _)| self.addresses(role))
-            .filter_map(|address| address.rsplit_once(':')?.1.parse().ok());
-        let mut port: u32 = ports.max().unwrap_or(0);
-        let mut roles = Table::new();
         for (id, role) in (0..).map(RoleId).zip(&scaled.roles) {
             let whole = &scaled.role(scaled.family(id)).name;
-            let mut table = self.role(&role.name).cloned().unwrap_or_default();
-            table.extend(planned(&role.name));
-            if let Some(durability) = self.role(whole).and_then(|whole| whole.get("durability")) {
-                table.entry("durability").or_insert(durability.clone());
+            let durability = |role: &str| old.string(&["roles", role, "durability"]);
+            if let Some(durability) = durability(&role.name).or(durability(whole)) {
+                new.set(&["roles", &role.name, "durability"], durability);
             }
-            // New nodes get free ports on the host of their instance, until the user assigns machines.
-            let (own, hosts) = (self.addresses(&role.name), self.addresses(whole));
-            let of_instance = |addresses: &[&str], role: &str, instance: usize| {
-                let size = self.number(role, "partitions").unwrap_or(1).max(1) as usize;
-                addresses
-                    .chunks(size)
-                    .nth(instance)
-                    .unwrap_or_default()
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect::<Vec<_>>()
-            };
+            let Some(fallback) = old.addresses(whole).first().copied() else { continue };
+            let partitions = if role.partitioned { emit::partitions(scaled, plan, role) } else { 1 };
             let mut addresses = Vec::new();
-            for instance in (0..number(whole, "instances")).filter(|_| !hosts.is_empty()) {
-                let known = of_instance(&own, &role.name, instance);
-                let first =
-                    of_instance(&hosts, whole, instance).into_iter().next().unwrap_or(hosts[0].into());
-                let host = first.rsplit_once(':').map_or(&*first, |(host, _)| host);
-                addresses.extend((0..number(&role.name, "partitions")).map(|partition| {
-                    known.get(partition).cloned().unwrap_or_else(|| {
+            for instance in 0..instances[whole] as usize {
+                let known = of_instance(&role.name, instance);
+                let first = of_instance(whole, instance).first().copied().unwrap_or(fallback);
+                let host = first.rsplit_once(':').map_or(first, |(host, _)| host);
+                addresses.extend((0..partitions as usize).map(|partition| match known.get(partition) {
+                    Some(address) => address.to_string(),
+                    None => {
                         port += 1;
                         format!("{host}:{port}")
-                    })
+                    }
                 }));
             }
-            table.extend((!addresses.is_empty()).then(|| ("addresses".to_owned(), addresses.into())));
-            roles.extend((!table.is_empty()).then(|| (role.name.clone(), table.into())));
+            new.set_addresses(&role.name, addresses);
         }
-        roles
     }
+}
 
-    fn addresses(&self, role: &str) -> Vec<&str> {
-        let list = self.role(role).and_then(|role| role.get("addresses")?.as_array());
-        list.into_iter().flatten().filter_map(Value::as_str).collect()
+/// Sets the plan's numbers of instances and partitions.
+pub fn set_sizes(file: &mut DeploymentFile, derivation: &Derivation, plan: &Plan) {
+    let (scaled, instances) = (&derivation.protocol, emit::instances(derivation, plan));
+    for role in &scaled.roles {
+        if role.part_of.is_none() {
+            file.set(&["roles", &role.name, "instances"], i64::from(instances[&role.name]));
+        }
+        if role.partitioned {
+            file.set(&["roles", &role.name, "partitions"], i64::from(emit::partitions(scaled, plan, role)));
+        }
     }
 }
 
 /// The text of the deployment file that is written to the directory `out`.
-pub fn scaled(original: Option<&DeploymentFile>, derivation: &Derivation, plan: &Plan, out: &Path) -> String {
-    let planned = emit::deployment(derivation, plan);
-    let Some((original, table)) = original.zip(planned.parse::<Table>().ok()) else { return planned };
-    let heading = planned.lines().next().unwrap_or_default();
-    format!("{heading}\n{}", original.carry_over(&derivation.protocol, &table, out))
+pub fn scaled(
+    original: Option<&OriginalDeployment>,
+    derivation: &Derivation,
+    plan: &Plan,
+    out: &Path,
+) -> String {
+    match original {
+        Some(original) => original.carry_over(derivation, plan, out).to_string(),
+        None => emit::deployment(derivation, plan),
+    }
 }
 
 /// The manual steps that remain after a deployment file was carried over.
-pub fn notes(original: Option<&DeploymentFile>) -> Vec<&'static str> {
-    let Some(DeploymentFile { table, .. }) = original else { return Vec::new() };
-    let mut roles = table.get("roles").and_then(Value::as_table).into_iter().flatten();
+pub fn notes(original: Option<&OriginalDeployment>) -> Vec<&'static str> {
+    let Some(OriginalDeployment { file, .. }) = original else { return Vec::new() };
     let notes = [
         (
-            roles.any(|(_, role)| role.get("addresses").is_some()),
+            file.keys(&["roles"]).iter().any(|role| file.get(&["roles", role, "addresses"]).is_some()),
             "new nodes have the host of their instance: give each a machine",
         ),
-        (table.contains_key("tls"), "new nodes need certificates: run `certify` for this file"),
+        (file.get(&["tls"]).is_some(), "new nodes need certificates: run `certify` for this file"),
     ];
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).collect()
 }

@@ -9,6 +9,7 @@ use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::Derivation;
 use anabranch_verifier::equivalence::check::{Options, of_sources};
 use anabranch_verifier::eval::Items;
+use anyhow::{Context, anyhow};
 
 /// Tests each assumed key by adding a table with that key, which keeps all rows and so stops its node at the first
 /// violation.
@@ -45,14 +46,16 @@ struct Key<'a> {
 impl Key<'_> {
     /// Searches for two rows of one run with the same key. Returns their description, and whether the finding is
     /// certain because all functions could be evaluated.
-    fn broken(&self, text: &str, items: &Items, wanted: &Options) -> Result<Option<(String, bool)>, String> {
+    fn broken(&self, text: &str, items: &Items, wanted: &Options) -> anyhow::Result<Option<(String, bool)>> {
         let Key { role, relation, columns, once } = *self;
         let parse = |text: &str| {
-            anabranch_lang::reparse(text).map_err(|_| format!("no table can keep the rows of `{relation}`"))
+            anabranch_lang::reparse(text)
+                .ok()
+                .with_context(|| format!("no table can keep the rows of `{relation}`"))
         };
         let p = parse(text)?;
         let here = |r: &&Relation| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role);
-        let found = p.relations.iter().find(here).ok_or_else(|| format!("`{role}` has no `{relation}`"))?;
+        let found = p.relations.iter().find(here).with_context(|| format!("`{role}` has no `{relation}`"))?;
         let mut names = Names::of(&p);
         let [table, time, witness, told] =
             ["all_rows_ever", "time", "witness", "told"].map(|name| names.fresh(name));
@@ -82,7 +85,7 @@ impl Key<'_> {
             let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
             had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
             let params = checked.params_text().map_or(String::new(), |text| format!(" (runs had {text})"));
-            Ok::<_, String>(
+            anyhow::Ok(
                 why.map(|why| (why.replace(&table, relation) + hint + &params, checked.symbols.is_empty())),
             )
         };
@@ -94,7 +97,7 @@ impl Key<'_> {
         let mut keeping = own.clone();
         keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
         let keeping = (keeping.rules.len() < own.rules.len()).then(|| reread(&keeping)).transpose();
-        let keeping = keeping.map_err(|_| "the rules are not valid without their `forget` rules")?;
+        let keeping = keeping.ok().context("the rules are not valid without their `forget` rules")?;
         // Keep an uncertain finding for now: a later search may find a certain one.
         let mut unsure = None;
         for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
@@ -115,6 +118,6 @@ impl Key<'_> {
             }
             false => search(own, wanted, hint)?,
         };
-        if had_rows { Ok(found.or(unsure)) } else { Err(format!("no run had a row of `{relation}`")) }
+        if had_rows { Ok(found.or(unsure)) } else { Err(anyhow!("no run had a row of `{relation}`")) }
     }
 }

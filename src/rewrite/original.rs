@@ -1,8 +1,8 @@
 //! The protocol that is to be scaled, with the Rust around it and its deployment.
 
-use super::deployment::{DeploymentFile, relative};
+use super::deployment::{OriginalDeployment, relative};
 use crate::check::{render_diagnostic, styled};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
 use crate::source;
 use anabranch_lang::ir::{Protocol, Relation, Routing, Tokens};
 use anabranch_lang::names::imported;
@@ -20,7 +20,7 @@ pub struct Original {
     pub base: Protocol,
     pub items: Items,
     /// The original's deployment file, so that a replicated role stays replicated when it is scaled.
-    pub deployment: Option<DeploymentFile>,
+    pub deployment: Option<OriginalDeployment>,
 }
 
 impl Original {
@@ -30,7 +30,7 @@ impl Original {
         let base = source::one(file, &text, protocol)?;
         let mut items = Items::default();
         source::add_items(&mut items, file, &text, &base);
-        let deployment = DeploymentFile::find(file, &base.name, deployment)?;
+        let deployment = OriginalDeployment::find(file, &base.name, deployment)?;
         Ok(Original { file: file.into(), text, base, items, deployment })
     }
 
@@ -56,9 +56,10 @@ impl Original {
     pub fn as_deployed(&self) -> Protocol {
         let mut p = self.base.clone();
         for param in &mut p.params {
-            let value = self.deployment.as_ref().and_then(|file| file.params()?.get(&param.name));
-            let number =
-                value.filter(|value| value.is_integer()).and_then(|n| source::constant(&self.base, param, n));
+            let value = self.deployment.as_ref().and_then(|file| file.param(&param.name));
+            let number = value
+                .filter(|value| value.is_integer())
+                .and_then(|n| source::constant(&self.base, param, &n));
             param.default = number.or(param.default.take());
         }
         p
@@ -108,7 +109,7 @@ impl Original {
                 plan.steps[stuck.step].rewrite.name(),
                 stuck.refusal.item
             );
-            CommandError { exit: Exit::Violation, message }
+            Exit::Violation.error(message)
         })?;
         let fixed = derivation.fixed_params();
         for (param, written) in derivation.protocol.params.iter_mut().zip(&self.base.params) {
@@ -125,7 +126,7 @@ impl Original {
             let message = format!(
                 "`{machine}` gives its commands no key, so no shard would take them\n  help: implement `Machine::key` for it"
             );
-            return Err(CommandError { exit: Exit::Violation, message });
+            return Err(Exit::Violation.error(message));
         }
         Ok(derivation)
     }
@@ -140,14 +141,14 @@ pub fn read_plan(path: &Path) -> Result<Plan> {
             .place
             .as_ref()
             .map(|place| anabranch::core::saved::syntax_error(&text, place.start, &e.message));
-        CommandError::usage(format!("{}{place}: {}", path.display(), at.unwrap_or(e.message)))
+        usage(format!("{}{place}: {}", path.display(), at.unwrap_or(e.message)))
     })
 }
 
 fn check_sizes(plan: &Plan, derivation: &Derivation) -> Result<()> {
     let (p, permitted) = (&derivation.protocol, plan::emit::instances(derivation, plan));
     for (name, size) in &plan.roles {
-        let wrong = |what: &str| CommandError::usage(format!("`[roles.{name}]` of the plan: {what}"));
+        let wrong = |what: &str| usage(format!("`[roles.{name}]` of the plan: {what}"));
         let role =
             p.roles.iter().find(|role| role.name == *name).ok_or_else(|| wrong("there is no such role"))?;
         if size.partitions.is_some() && !role.partitioned {
@@ -187,7 +188,7 @@ fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Re
                 "`{}` would be routed by the generic function `{function}`, whose type may be inferred differently there than in the rules\n  help: write the type in the rules: `{function}::<u64>(..)`",
                 relation.name
             );
-            return Err(CommandError { exit: Exit::Violation, message });
+            return Err(Exit::Violation.error(message));
         }
     }
     Ok(())

@@ -26,7 +26,8 @@ pub fn local_steps(original: &Original, derivation: &Derivation, seed: u64) -> R
                     ..Rejected::new(Exit::Violation, message, None)
                 });
             }
-            Ok(Validation::Incomplete(why)) | Err(why) => why,
+            Ok(Validation::Incomplete(why)) => why,
+            Err(error) => error.to_string(),
             Ok(other) => format!("{other:?}"),
         };
         println!("the validation of {step} is incomplete: {why}");

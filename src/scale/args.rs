@@ -1,16 +1,11 @@
 //! The options of `anabranch scale`. The doc comments are the text of `--help`.
 
 use super::{ASSUMPTIONS, Effort, MOST_CLIENTS};
-use clap::Parser;
+use clap::Args;
 use std::path::PathBuf;
 
-/// Find, check, build and measure the best deployment of a protocol for a number of machines
-///
-/// Prints an estimate from the rules. Then profiles the protocol, searches for a plan, compares the result with the original, and measures both. Writes the scaled
-/// protocol, its plan, a deployment, a crate that runs it, and a report. Your own files are not changed.
-#[derive(Parser, Debug)]
-#[command(name = "scale")]
-#[non_exhaustive]
+/// `anabranch scale`
+#[derive(Debug, Args)]
 pub struct Scale {
     /// A Rust file of your crate with a `protocol!` block
     #[arg(value_name = "FILE")]

@@ -1,9 +1,9 @@
 //! Reports what a plan costs in availability.
 
-use crate::exit::Result;
-use crate::inspect::columns;
+use crate::exit::{Result, describe};
 use crate::rewrite::Original;
 use crate::rewrite::choose::Chosen;
+use crate::table::columns;
 use anabranch_measure::page::Page;
 use anabranch_scale_worker::{Fatal, Outages};
 
@@ -24,7 +24,9 @@ impl Availability {
         };
         let rows = outages.map(|both| names.into_iter().zip(both).map(row).collect());
         Availability(
-            rows.map_err(|error| format!("The estimate of availability is incomplete: {}.", error.message)),
+            rows.map_err(|error| {
+                format!("The estimate of availability is incomplete: {}.", describe(&error))
+            }),
         )
     }
 

@@ -1,7 +1,7 @@
 //! What `scale` says before it builds: the plan and the gain that the rules suggest, and how long it will take.
 
 use super::measure::Bench;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result};
 use crate::rewrite::{Original, choose};
 use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::plan::search::{Grant, LEAST_GAIN, Limits, Prediction, Search};
@@ -36,7 +36,7 @@ pub fn plan(bench: &Bench<'_>, limits: &Limits, kept: Option<&(Plan, Derivation)
             "no plan raises the throughput of `{}`: it uses all nodes already\n  help: pass a larger `--nodes`",
             original.base.name
         );
-        return Err(CommandError { exit: Exit::Violation, message });
+        return Err(Exit::Violation.error(message));
     }
     let offers = choose::offers(&search, limits, &found);
     if !can_change(original, limits) {
@@ -47,7 +47,7 @@ pub fn plan(bench: &Bench<'_>, limits: &Limits, kept: Option<&(Plan, Derivation)
             original.base.name,
             original.file.display()
         );
-        return Err(CommandError { exit: Exit::Violation, message });
+        return Err(Exit::Violation.error(message));
     }
     println!("estimated: no plan gains, unless the profile shows other costs than the rules suggest");
     println!("{}", choose::bottleneck(original, &found.prediction));

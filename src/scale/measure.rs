@@ -1,13 +1,14 @@
 //! The jobs of `scale` that need compiled protocols: profiling, comparing and measuring on this machine.
 
-use super::manifest::{Main, subtable};
+use super::manifest::Main;
 use super::package::Package;
 use super::program::Program;
 use super::stored::Stored;
-use super::worker::Worker;
+use super::worker::{Aborted, Worker};
 use crate::exit::Result;
 use crate::rewrite::choose::Chosen;
 use crate::rewrite::{Original, deployment};
+use anabranch::deploy::DeploymentFile;
 use anabranch_lang::ir::RoleId;
 use anabranch_lang::ir::TableSource;
 use anabranch_measure::{Gains, WorkloadFile};
@@ -18,7 +19,6 @@ use anabranch_rewriter::routing::is_input;
 use anabranch_scale_worker::{Availability, Compared, Job, Measuring, Outages, Profiled, Said};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use toml::{Table, Value};
 
 /// Settings that concern other machines, or files of the real deployment.
 const NOT_LOCAL: [&str; 8] =
@@ -86,7 +86,7 @@ impl Bench<'_> {
             worker.run(job, |said| if let Said::Compared(compared) = said { Some(compared) } else { None })
         };
         match compare(worker) {
-            Err(error) if super::worker::has_aborted(&error) => {
+            Err(error) if error.is::<Aborted>() => {
                 println!(
                     "A panic aborted the comparison. Building everything again with `panic = \"unwind\"`, to compare only."
                 );
@@ -128,10 +128,9 @@ impl Bench<'_> {
         }
     }
 
-    fn measuring(&self, deployments: Vec<Table>, directory: PathBuf) -> Measuring {
-        let named = |table: Table| {
-            (table.get("protocol").and_then(Value::as_str).unwrap_or_default().to_owned(), table.to_string())
-        };
+    fn measuring(&self, deployments: Vec<DeploymentFile>, directory: PathBuf) -> Measuring {
+        let named =
+            |file: DeploymentFile| (file.protocol_name().unwrap_or_default().to_owned(), file.to_string());
         Measuring {
             deployments: deployments.into_iter().map(named).collect(),
             workload: self.workload.text().into(),
@@ -140,7 +139,7 @@ impl Bench<'_> {
     }
 
     /// The original's deployment on this machine.
-    fn unchanged(&self) -> Table {
+    fn unchanged(&self) -> DeploymentFile {
         let (base, mut plan) = (&self.original.base, Plan::default());
         for role in &base.roles {
             let size = plan.roles.entry(role.name.clone()).or_default();
@@ -154,21 +153,26 @@ impl Bench<'_> {
     }
 
     /// A plan's deployment on this machine, with the workload's durability.
-    fn local(&self, derivation: &Derivation, plan: &Plan) -> Table {
-        let text = deployment::scaled(self.original.deployment.as_ref(), derivation, plan, Path::new("."));
-        let mut table: Table = text.parse().unwrap_or_default();
-        table.retain(|key, _| !NOT_LOCAL.contains(&key));
-        table.extend(
-            self.workload.durability().map(|durability| ("durability".to_owned(), durability.into())),
-        );
-        let speculates = durability(&table) == "speculative";
-        if !speculates {
-            subtable(&mut table, "syncs").retain(|key, _| key == "delay");
+    fn local(&self, derivation: &Derivation, plan: &Plan) -> DeploymentFile {
+        let mut file = match &self.original.deployment {
+            Some(original) => original.carry_over(derivation, plan, Path::new(".")),
+            None => {
+                let mut file = DeploymentFile::new(Path::new("deployment.toml"), &derivation.protocol.name);
+                file.set(&["durability"], "group-commit");
+                deployment::set_sizes(&mut file, derivation, plan);
+                file
+            }
+        };
+        file.retain(&[], |key| !NOT_LOCAL.contains(&key));
+        if let Some(durability) = self.workload.durability() {
+            file.set(&["durability"], durability);
         }
-        for role in subtable(&mut table, "roles").iter_mut().filter_map(|(_, role)| role.as_table_mut()) {
-            role.retain(|key, _| key != "addresses" && (speculates || key != "durability"));
+        let speculates = durability(&file) == "speculative";
+        file.retain(&["syncs"], |key| speculates || key == "delay");
+        for role in file.keys(&["roles"]) {
+            file.retain(&["roles", &role], |key| key != "addresses" && (speculates || key != "durability"));
         }
-        table
+        file.canonical()
     }
 
     /// Sums the nodes' figures by instance.
@@ -226,8 +230,8 @@ pub fn resized(plan: &Plan, prediction: &Prediction) -> Plan {
 }
 
 /// The durability of a deployment file.
-pub fn durability(deployment: &Table) -> &str {
-    deployment.get("durability").and_then(Value::as_str).unwrap_or("group-commit")
+pub fn durability(file: &DeploymentFile) -> &str {
+    file.string(&["durability"]).unwrap_or("group-commit")
 }
 
 /// The partitions per instance of a role in a plan's deployment.

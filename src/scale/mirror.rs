@@ -2,10 +2,11 @@
 //!
 //! Build scripts, `include_str!` and macros find their files at the same relative paths as in the original.
 
-use crate::exit::{CommandError, Result};
+use crate::exit::Result;
 use crate::generated::has_written;
 use crate::rewrite::deployment::{relative, resolved};
 use crate::rewrite::put;
+use anyhow::Context;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -97,8 +98,8 @@ pub fn read_all(directory: &Path, left_out: &[PathBuf], files: &mut Files) -> Re
             read_all(&path, left_out, files)?;
         } else if path.is_file() {
             let contents = std::fs::read(&path);
-            let failed = |e| CommandError::failure(format!("{} cannot be read: {e}", path.display()));
-            files.insert(path.clone(), contents.map_err(failed)?);
+            let failed = || format!("{} cannot be read", path.display());
+            files.insert(path.clone(), contents.with_context(failed)?);
         }
     }
     Ok(())
@@ -122,7 +123,7 @@ pub fn reached_by(text: &str, directories: &[&Path]) -> BTreeSet<PathBuf> {
 pub fn symlink(target: &Path, link: &Path) -> Result<()> {
     let made = link.parent().map_or(Ok(()), std::fs::create_dir_all);
     made.and_then(|()| std::os::unix::fs::symlink(target, link))
-        .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", link.display())))
+        .with_context(|| format!("{} cannot be written", link.display()))
 }
 
 /// Git and Cargo would act on their own files in a mirror, and a link to another copy would make a cycle.

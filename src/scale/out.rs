@@ -8,15 +8,15 @@ use super::program::Program;
 use super::report::Report;
 use super::stored::Stored;
 use super::worker::Worker;
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use crate::generated::{checksum, has_written};
 use crate::rewrite::choose::Chosen;
 use crate::rewrite::deployment::{self, relative, resolved};
 use crate::rewrite::{put, read_plan};
 use anabranch_measure::workload_file::DURABILITIES;
 use anabranch_rewriter::plan::{self, Plan};
+use anyhow::Context;
 use std::path::{Path, PathBuf};
-use toml::Table;
 
 const PLAN: &str = ".plan.toml";
 const PROFILE: &str = "profile.json";
@@ -28,9 +28,8 @@ impl Out {
     /// Refuses a directory in which writing could destroy a file of the user's.
     pub fn check(path: &Path, package: &Package) -> Result<Out> {
         let out = Out(path.into());
-        let refuse = |why: String| {
-            Err(CommandError::usage(format!("{why}\n  help: choose another directory with `--out`")))
-        };
+        let refuse =
+            |why: String| Err(usage(format!("{why}\n  help: choose another directory with `--out`")));
         if package.sources().is_some_and(|sources| resolved(path).starts_with(sources)) {
             return refuse(format!("{} is among the crate's sources", path.display()));
         }
@@ -62,7 +61,7 @@ impl Out {
     pub fn plan(&self, protocol: &str) -> Result<Option<Plan>> {
         let mut plans: Vec<Plan> =
             self.files().filter(|file| is_plan(file)).map(|file| read_plan(&file)).collect::<Result<_>>()?;
-        let wrong = |what: String| Err(CommandError::usage(format!("{} {what}", self.0.display())));
+        let wrong = |what: String| Err(usage(format!("{} {what}", self.0.display())));
         match (plans.pop(), plans.is_empty()) {
             (Some(_), false) => wrong("has several plans\n  help: remove all but one".into()),
             (Some(Plan { protocol: Some(other), .. }), _) if other != protocol => {
@@ -96,18 +95,14 @@ impl Out {
             &Program { original, package, name: name.clone(), out, main: Main::Cli, scaled },
             worker,
         )?;
-        put(
-            &out.join(PROFILE),
-            serde_json::to_vec(profile).map_err(|e| CommandError::failure(e.to_string()))?,
-        )?;
+        put(&out.join(PROFILE), serde_json::to_vec(profile)?)?;
         let plan_file = out.join(format!("{name}{PLAN}"));
         if !is_kept {
             // Data may still be stored under the previous plan.
             for old in self.files().filter(|file| is_plan(file)) {
                 let backup = old.with_added_extension("old");
-                std::fs::rename(&old, &backup).map_err(|e| {
-                    CommandError::failure(format!("{} cannot be renamed: {e}", old.display()))
-                })?;
+                std::fs::rename(&old, &backup)
+                    .with_context(|| format!("{} cannot be renamed", old.display()))?;
                 println!("the previous plan is now {}", backup.display());
             }
             put(&plan_file, plan::file::write(plan))?;
@@ -196,25 +191,16 @@ impl Out {
 
     /// A workload may raise the durability of the deployment, but not lower it.
     fn deployment(&self, bench: &Bench<'_>, chosen: &Chosen) -> String {
-        let text = deployment::scaled(
-            bench.original.deployment.as_ref(),
-            &chosen.derivation,
-            &chosen.found.plan,
-            &self.0,
-        );
-        let mut table: Table = text.parse().unwrap_or_default();
-        match bench
-            .workload
-            .durability()
-            .filter(|wanted| durability(&table) == DURABILITIES[0] && *wanted != DURABILITIES[0])
+        let (derivation, plan) = (&chosen.derivation, &chosen.found.plan);
+        let Some(original) = &bench.original.deployment else {
+            return plan::emit::deployment(derivation, plan);
+        };
+        let mut file = original.carry_over(derivation, plan, &self.0);
+        if let Some(requested) = bench.workload.durability().filter(|_| durability(&file) == DURABILITIES[0])
         {
-            Some(wanted) => {
-                table.insert("durability".into(), wanted.into());
-                table.entry("data_dir").or_insert(format!("data-{}", chosen.derivation.protocol.name).into());
-                format!("{}\n{table}", text.lines().next().unwrap_or_default())
-            }
-            None => text,
+            file.set(&["durability"], requested);
         }
+        file.to_string()
     }
 }
 

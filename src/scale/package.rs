@@ -1,9 +1,10 @@
 //! The user's package as Cargo sees it.
 
-use crate::exit::{CommandError, Result};
+use crate::exit::{OrUsage, Result, usage};
 use crate::rewrite::Original;
 use crate::rewrite::deployment::resolved;
 use crate::source;
+use anyhow::{Context, anyhow};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -40,7 +41,7 @@ impl Package {
     pub fn of(original: &Original, features: &[String]) -> Result<Package> {
         let (file, shown) = (resolved(&original.file), original.file.display());
         let outside = || {
-            CommandError::usage(format!(
+            usage(format!(
                 "{shown} is not a Rust file of a crate, and `scale` must compile the protocol\n  help: `anabranch new` creates a crate; `anabranch rewrite {shown} --auto` needs none"
             ))
         };
@@ -48,14 +49,9 @@ impl Package {
         let directory = directory.filter(|_| !source::is_bare(&original.text)).ok_or_else(outside)?;
         let output =
             cargo().args(["metadata", "--no-deps", "--format-version", "1"]).current_dir(directory).output();
-        let output = output.map_err(|e| {
-            CommandError::failure(format!("cargo cannot be run: {e}\n  help: `scale` needs Rust"))
-        })?;
+        let output = output.map_err(|e| anyhow!("cargo cannot be run: {e}\n  help: `scale` needs Rust"))?;
         let all: Json = serde_json::from_slice(&output.stdout).map_err(|_| {
-            CommandError::failure(format!(
-                "cargo cannot read the crate:\n{}",
-                String::from_utf8_lossy(&output.stderr)
-            ))
+            anyhow!("cargo cannot read the crate:\n{}", String::from_utf8_lossy(&output.stderr))
         })?;
         let path = |value: &Json| resolved(Path::new(value.as_str().unwrap_or_default()));
         let metadata = list(&all["packages"])
@@ -88,8 +84,7 @@ impl Package {
             library,
             binary,
             script: of_kind(&["custom-build"]).map(|(_, root)| root).next(),
-            root_manifest: root_manifest
-                .map_err(|e| CommandError::usage(format!("{}: {e}", root.display())))?,
+            root_manifest: root_manifest.with_context(|| root.display().to_string()).or_usage()?,
             other_members: others.map(|package| text(&package["name"])).collect(),
             features: features.iter().flat_map(|list| list.split_whitespace()).map(String::from).collect(),
             metadata: metadata.clone(),
@@ -98,7 +93,7 @@ impl Package {
         package.runtime()?;
         match package.sources() {
             Some(sources) if file.starts_with(sources) => Ok(package),
-            _ => Err(CommandError::usage(format!(
+            _ => Err(usage(format!(
                 "{shown} belongs neither to the library of `{}` nor to a binary that calls `anabranch_cli::main!`",
                 package.name
             ))),
@@ -123,7 +118,7 @@ impl Package {
     /// The dependency on Anabranch's runtime.
     pub fn runtime(&self) -> Result<&Json> {
         self.dependencies().find(|dependency| dependency["name"] == "anabranch").ok_or_else(|| {
-            CommandError::usage(format!(
+            usage(format!(
                 "`{}` does not depend on `anabranch`, so its protocol cannot be compiled",
                 self.name
             ))
@@ -143,7 +138,7 @@ impl Package {
         };
         let Some(unknown) = self.features.iter().find(|feature| !exists(feature)) else { return Ok(()) };
         let known = if own.is_empty() { "none".into() } else { own.join(", ") };
-        Err(CommandError::usage(format!(
+        Err(usage(format!(
             "--features: `{}` has no feature `{unknown}`\n  help: it has {known}; name a dependency's feature as DEPENDENCY/FEATURE",
             self.name
         )))

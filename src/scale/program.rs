@@ -6,7 +6,7 @@ use super::manifest::{FACADE, INNER, Layout, Main};
 use super::mirror::{self, Files, Mirror};
 use super::package::Package;
 use super::profiles;
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, describe, usage};
 use crate::rewrite::Original;
 use crate::rewrite::deployment::resolved;
 use crate::source;
@@ -171,7 +171,7 @@ impl Program<'_> {
     fn with_probes(&self) -> String {
         let Original { file, text, base, .. } = self.original;
         let text = &anabranch::core::saved::normalize(text);
-        let files = |named: &str| source::read(&file.with_file_name(named)).map_err(|error| error.message);
+        let files = |named: &str| source::read(&file.with_file_name(named)).map_err(|error| describe(&error));
         let mut blocks = anabranch_lang::parse_file_with(text, &files).into_iter();
         let block = blocks.find(|found| found.outcome.protocol.as_ref().is_some_and(|p| p.name == base.name));
         let mut text = text.clone();
@@ -204,7 +204,7 @@ impl Program<'_> {
     fn default_protocols(&self) -> Result<String> {
         match self.has_calls() {
             false => Ok(String::new()),
-            true => Err(CommandError::usage(format!(
+            true => Err(usage(format!(
                 "`{}` calls external functions, and no binary of `{}` provides them\n  help: add src/main.rs with `anabranch_cli::main!(..)`, whose argument is the protocol with its functions",
                 self.original.base.name, self.package.name
             ))),

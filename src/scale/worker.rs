@@ -2,10 +2,11 @@
 
 use super::package::{Package, cargo};
 use super::program::Program;
-use crate::exit::{CommandError, Result};
+use crate::exit::Result;
 use crate::rewrite::put;
 use crate::workload::Scratch;
 use anabranch_scale_worker::{Availability, Job, Outages, Said};
+use anyhow::{Context, anyhow, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::Value;
@@ -54,17 +55,15 @@ impl Worker {
     pub fn build(program: &Program<'_>, must_unwind: bool) -> Result<Worker> {
         let package = program.package;
         let directory = package.target.join("anabranch-scale").join(&program.name);
-        let failed = |e: std::io::Error| {
-            CommandError::failure(format!("cannot build in {}: {e}", directory.display()))
-        };
+        let failed = || format!("cannot build in {}", directory.display());
         let lock = std::fs::create_dir_all(&directory)
             .and_then(|()| File::create(directory.join("lock")))
-            .map_err(failed)?;
+            .with_context(failed)?;
         lock.try_lock().map_err(|_| {
-            CommandError::failure(format!(
+            anyhow!(
                 "another `anabranch scale` is working on `{}`\n  help: wait for it, or stop it",
                 package.name
-            ))
+            )
         })?;
         program.write(&directory, |_| true)?;
         seed_lock_file(package, &directory)?;
@@ -93,8 +92,8 @@ impl Worker {
         command
             .current_dir(&package.directory)
             .stdout(Stdio::piped())
-            .stderr(File::create(&log).map_err(failed)?);
-        let mut child = command.spawn().map_err(failed)?;
+            .stderr(File::create(&log).with_context(failed)?);
+        let mut child = command.spawn().with_context(failed)?;
         let (mut progress, mut errors, mut executable) = (Progress::new(), String::new(), None);
         progress.show("compiling".into());
         let lines = child
@@ -110,7 +109,7 @@ impl Worker {
             }
             executable = said["executable"].as_str().map(PathBuf::from).or(executable);
         }
-        let is_built = child.wait().map_err(failed)?.success();
+        let is_built = child.wait().with_context(failed)?.success();
         let Some(executable) = executable.filter(|_| is_built) else {
             let errors =
                 if errors.is_empty() { std::fs::read_to_string(&log).unwrap_or_default() } else { errors };
@@ -122,12 +121,11 @@ impl Worker {
                     "check that `cargo build` succeeds. If it needs features, pass `--features`; name a file outside the workspace by a literal path"
                 }
             };
-            let message = format!(
+            bail!(
                 "the copy of `{}` in {} does not compile:\n{errors}  help: {help}",
                 package.name,
                 directory.display()
             );
-            return Err(CommandError::failure(message));
         };
         Ok(Worker { executable, directory, _lock: lock })
     }
@@ -162,18 +160,16 @@ impl Worker {
         job: impl FnOnce(PathBuf) -> J,
         mut take: impl FnMut(&[u8]),
     ) -> Result<ExitStatus> {
-        let failed = |e: std::io::Error| {
-            CommandError::failure(format!("{} cannot be run: {e}", self.executable.display()))
-        };
+        let failed = || format!("{} cannot be run", self.executable.display());
         let scratch = Scratch::new(self.directory.join("run"));
-        std::fs::create_dir_all(scratch.path()).map_err(failed)?;
-        let job = serde_json::to_vec(&job(scratch.path().into())).map_err(|e| failed(e.into()))?;
+        std::fs::create_dir_all(scratch.path()).with_context(failed)?;
+        let job = serde_json::to_vec(&job(scratch.path().into())).with_context(failed)?;
         let mut child = Command::new(&self.executable)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(failed)?;
-        child.stdin.take().map_or(Ok(()), |mut input| input.write_all(&job)).map_err(failed)?;
+            .with_context(failed)?;
+        child.stdin.take().map_or(Ok(()), |mut input| input.write_all(&job)).with_context(failed)?;
         let (mut progress, mut failure) = (Progress::new(), None);
         progress.show("running".into());
         // The user's functions may print, too.
@@ -189,8 +185,8 @@ impl Worker {
                 _ => take(&line),
             }
         }
-        let status = child.wait().map_err(failed)?;
-        failure.map_or(Ok(status), |message| Err(CommandError::failure(message)))
+        let status = child.wait().with_context(failed)?;
+        failure.map_or(Ok(status), |message| Err(anyhow!(message)))
     }
 }
 
@@ -205,17 +201,15 @@ fn seed_lock_file(package: &Package, directory: &Path) -> Result<()> {
     }
 }
 
-/// Whether a job ended with SIGABRT, as it does on a panic under `panic = "abort"`.
-pub fn has_aborted(error: &CommandError) -> bool {
-    error.message == ABORTED
-}
+/// A job ended with SIGABRT, as it does on a panic under `panic = "abort"`.
+#[derive(Debug, thiserror::Error)]
+#[error("the measuring program aborted")]
+pub struct Aborted;
 
-const ABORTED: &str = "the measuring program aborted";
-
-fn no_result(status: ExitStatus) -> CommandError {
+fn no_result(status: ExitStatus) -> anyhow::Error {
     const SIGABRT: i32 = 6;
-    CommandError::failure(match status.signal() {
-        Some(SIGABRT) => ABORTED.into(),
-        _ => format!("the measuring program gave no result ({status})"),
-    })
+    match status.signal() {
+        Some(SIGABRT) => Aborted.into(),
+        _ => anyhow!("the measuring program gave no result ({status})"),
+    }
 }

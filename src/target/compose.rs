@@ -6,7 +6,7 @@ pub(super) use rescale::rescale;
 
 use super::bundle::{Bundle, is_private, set_addresses};
 use super::{Instance, PORT, Site, shell_word, update, yaml_string};
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use anabranch::core::data::StableHasher;
 use anabranch::core::node::NodeIndex;
 use anabranch::deploy::{Publish, Resources};
@@ -57,7 +57,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     }
     if let Some(gateway) = &bundle.gateway {
         let ip = super::ip_of(&gateway.host).ok_or_else(|| {
-            CommandError::usage(format!("`{}` in `listen` of `[gateway]` does not resolve", gateway.host))
+            usage(format!("`{}` in `listen` of `[gateway]` does not resolve", gateway.host))
         })?;
         let (published, port) =
             (std::net::SocketAddr::new(ip, gateway.port).to_string(), gateway.port.to_string());
@@ -128,7 +128,7 @@ fn published(site: &Site<'_>) -> Result<Vec<SocketAddrV4>> {
         Some(SocketAddrV4::new(*first.ip(), u16::try_from(u32::from(first.port()) + node.0).ok()?))
     };
     site.nodes().into_iter().map(address).collect::<Option<_>>().ok_or_else(|| {
-        CommandError::usage(format!(
+        usage(format!(
             "there are fewer than {} ports from {first} on\n  help: set a lower port in `publish` under `[compose]`",
             site.nodes().len()
         ))
@@ -144,7 +144,7 @@ fn network(site: &Site<'_>) -> Result<(String, Vec<String>)> {
     let offsets =
         Vec::from_iter(site.nodes().iter().map(|node| node.0 / PER_BLOCK * 256 + node.0 % PER_BLOCK + FIRST));
     if offsets.last().is_some_and(|last| *last >= u32::MAX >> bits) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "the subnet {first}/{bits} is too small for {} nodes\n  \
              help: set a larger `subnet` under `[compose]` in the deployment file",
             offsets.len()

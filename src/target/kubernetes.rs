@@ -2,7 +2,7 @@
 
 use super::bundle::{Bundle, STORAGE_TLS};
 use super::{Instance, Site, shell_word, update, yaml_string};
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use anabranch::core::node::NodeIndex;
 use anabranch::deploy::Resources;
 
@@ -109,7 +109,7 @@ fn sets(site: &Site<'_>) -> Result<Vec<Set>> {
         }
     }
     match sets.iter().find(|set| set.name.len() > MAX_SET_NAME) {
-        Some(set) => Err(CommandError::usage(format!(
+        Some(set) => Err(usage(format!(
             "Kubernetes creates no pods for `{}`, whose name has more than {MAX_SET_NAME} characters\n  \
              help: set a shorter `installation` in the deployment file",
             set.name

@@ -2,19 +2,20 @@
 
 use super::{Site, kubernetes, shell_word, systemd, update};
 use crate::args::Target;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::rescale::Task;
 use anabranch::core::data::StableHasher;
 use anabranch::rescale::{Host, Stopped};
+use anyhow::Context;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 pub(super) fn rescale(site: &Site<'_>, target: Target, task: &Task<'_>) -> Result {
-    if let Some(volumes) = &task.flags.volumes {
+    if let Some(volumes) = &task.args.volumes {
         return convert(site, target, task, volumes);
     }
-    if task.flags.check || task.flags.undo {
-        return Err(CommandError::usage(
+    if task.args.check || task.args.undo {
+        return Err(usage(
             "this target needs `--volumes`\n  help: run the command alone; it writes a script that checks first, and undoes a failed conversion",
         ));
     }
@@ -34,10 +35,10 @@ pub(super) fn rescale(site: &Site<'_>, target: Target, task: &Task<'_>) -> Resul
         ("functions", &*functions),
         ("steps", &steps),
         ("program", &shell_word(&site.program_name())),
-        ("old", &word(&task.change.old_file)),
-        ("new", &word(&task.change.file)),
+        ("old", &word(task.change.old.path())),
+        ("new", &word(task.change.new.path())),
         ("target", name),
-        ("flags", if task.flags.keep_foreign_rows { "--keep-foreign-rows " } else { "" }),
+        ("flags", if task.args.keep_foreign_rows { "--keep-foreign-rows " } else { "" }),
         ("id", &id),
     ];
     site.put("rescale.sh", &site.fill(include_str!("rescale.sh.in"), &values))?;
@@ -56,16 +57,16 @@ fn kubernetes_steps(site: &Site<'_>) -> String {
 
 /// Converts the directories in `volumes`: one for each host under systemd, or one for each node.
 fn convert(site: &Site<'_>, target: Target, task: &Task<'_>, volumes: &Path) -> Result {
-    let unreadable = |error| CommandError::usage(format!("{} cannot be read: {error}", volumes.display()));
+    let unreadable = || format!("{} cannot be read", volumes.display());
     let mut nodes: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for entry in std::fs::read_dir(volumes).map_err(unreadable)? {
-        let entry = entry.map_err(unreadable)?;
+    for entry in std::fs::read_dir(volumes).with_context(unreadable).or_usage()? {
+        let entry = entry.with_context(unreadable).or_usage()?;
         nodes.extend(
             entry.path().is_dir().then(|| (entry.file_name().to_string_lossy().into_owned(), Vec::new())),
         );
     }
     match target {
-        _ if task.flags.check => {}
+        _ if task.args.check => {}
         Target::Systemd => {
             nodes.extend(site.hosts()?.into_iter().map(|host| (host.name, site.node_names(&host.nodes))))
         }

@@ -11,10 +11,11 @@ pub(super) use rescale::rescale;
 
 use super::bundle::{self, Bundle};
 use super::{Instance, Site, update};
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, describe, usage};
 use anabranch::control::Control;
 use anabranch::core::node::NodeIndex;
 use anabranch::metrics::NodeStats;
+use anyhow::{anyhow, bail};
 use remote::Remote;
 use std::time::{Duration, Instant};
 
@@ -32,7 +33,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
     let bundle = Bundle::for_hosts(site, "data")?;
     write_for_clients(site, &bundle)?;
     let mut unreachable = Vec::new();
-    hosts.retain(|host| host.reach().map_err(|error| unreachable.push(error.message)).is_ok());
+    hosts.retain(|host| host.reach().map_err(|error| unreachable.push(describe(&error))).is_ok());
     // Nothing is stopped before every host has the new files, and the new program has accepted its data.
     hosts.iter_mut().try_for_each(Remote::lock)?;
     hosts.iter_mut().try_for_each(|host| host.upload(&bundle, "rm -rf previous"))?;
@@ -48,9 +49,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
     }
     if !is_compatible && !is_all {
         let help = "name no nodes, which restarts all of them, or use the running version";
-        return Err(CommandError::usage(format!(
-            "the running version is not compatible with this one\n  help: {help}"
-        )));
+        return Err(usage(format!("the running version is not compatible with this one\n  help: {help}")));
     }
     if !is_compatible {
         println!("the running version is not compatible with this one: stopping all nodes first");
@@ -98,20 +97,20 @@ fn chosen<'a>(site: &'a Site<'a>) -> Result<Vec<&'a Instance>> {
 
 /// Starts what is not running on `hosts`, because other hosts are `unreachable`: a restart could then cost a majority.
 /// Returns the error that says so.
-fn start_stopped(hosts: &[Remote<'_>], chosen: &[&Instance], unreachable: &[String]) -> CommandError {
+fn start_stopped(hosts: &[Remote<'_>], chosen: &[&Instance], unreachable: &[String]) -> anyhow::Error {
     let mut problems = unreachable.to_vec();
     for remote in hosts {
         let here = Vec::from_iter(chosen.iter().copied().filter(|one| !remote.host.share(one).is_empty()));
         let gateway = || if remote.had_gateway { Ok(()) } else { restart_gateway(remote) };
-        problems.extend(remote.start(&here).and_then(|()| gateway()).err().map(|error| error.message));
+        problems.extend(remote.start(&here).and_then(|()| gateway()).err().map(|error| describe(&error)));
     }
     let started =
         if hosts.is_empty() { "" } else { "; those that were stopped on the other hosts were started" };
-    CommandError::failure(format!(
+    anyhow!(
         "not all hosts can be reached, so no running node was updated{started}\n  {}\n  \
          help: run this command again once they are back, or `member move` their nodes",
         problems.join("\n  ")
-    ))
+    )
 }
 
 /// Stops a host's gateway, and starts the new one if it belongs there.
@@ -137,15 +136,12 @@ fn stop(site: &Site<'_>, hosts: &[Remote<'_>], only: Option<&Vec<&Instance>>) ->
         };
         match stopped {
             Ok(()) => println!("{}: {} stopped", remote.host.name, site.node_names(&nodes).join(", ")),
-            Err(error) => problems.push(error.message),
+            Err(error) => problems.push(describe(&error)),
         }
     }
     match problems.is_empty() {
         true => Ok(()),
-        false => Err(CommandError::failure(format!(
-            "nodes may still run on these hosts:\n  {}",
-            problems.join("\n  ")
-        ))),
+        false => Err(anyhow!("nodes may still run on these hosts:\n  {}", problems.join("\n  "))),
     }
 }
 
@@ -154,15 +150,15 @@ fn write_for_clients(site: &Site<'_>, bundle: &Bundle) -> Result<()> {
     if site.args.out.is_some() {
         return bundle.write(site);
     }
-    let (mut table, path) =
+    let (mut file, path) =
         (bundle::for_clients(site.source.clone()), site.args.deployment.with_extension("client.toml"));
-    table.insert("name".into(), site.deployment.name.as_str().into());
-    if let (Some(secret), false) = (site.deployment.secret_file(), table.contains_key("secret")) {
-        table.insert("secret".into(), secret.file_name().unwrap_or_default().to_string_lossy()[..].into());
+    file.set(&["name"], &site.deployment.name);
+    if let (Some(secret), None) = (site.deployment.secret_file(), file.string(&["secret"])) {
+        file.set(&["secret"], &*secret.file_name().unwrap_or_default().to_string_lossy());
     }
-    match bundle::replace(&path, format!("{}{table}", bundle::CLIENT_HEADING).as_bytes(), 0o644) {
+    match bundle::replace(&path, bundle::client_text(&file).as_bytes(), 0o644) {
         Ok(()) => eprintln!("written: {}", path.display()),
-        Err(error) => eprintln!("warning: {}\n  help: choose a directory with `--out`", error.message),
+        Err(error) => eprintln!("warning: {}\n  help: choose a directory with `--out`", describe(&error)),
     }
     Ok(())
 }
@@ -187,7 +183,7 @@ fn wait(site: &Site<'_>, remote: &Remote<'_>, nodes: &[NodeIndex], started: Inst
     let until = Instant::now() + READY_TIMEOUT;
     while let Some(&node) = nodes.iter().find(|&&node| !stats(site, node).is_some_and(is_ours)) {
         if Instant::now() > until {
-            return Err(CommandError::failure(format!(
+            bail!(
                 "{} on {} is not ready after {} s, so no further instance was restarted\n  \
                  help: if you have changed an address, run `member move` first, or stop all nodes with `--stop`. \
                  The log output is in `{}/log` on that host\n{}",
@@ -196,7 +192,7 @@ fn wait(site: &Site<'_>, remote: &Remote<'_>, nodes: &[NodeIndex], started: Inst
                 READY_TIMEOUT.as_secs(),
                 remote.directory,
                 remote.log_tail().unwrap_or_default().trim_end()
-            )));
+            );
         }
         std::thread::sleep(Duration::from_millis(200));
     }

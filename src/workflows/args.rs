@@ -1,7 +1,7 @@
 //! The options of `anabranch workflows`. The doc comments are the text of `--help`.
 
 #[cfg(feature = "protocols")]
-use super::address;
+use super::{HttpAccess, address};
 use clap::{Args, Subcommand};
 #[cfg(feature = "protocols")]
 use std::net::SocketAddr;
@@ -93,15 +93,32 @@ pub enum WorkflowsCommand {
     ///
     /// Runs until Ctrl-C or SIGTERM. Unfinished runs resume after a restart.
     #[cfg(feature = "protocols")]
-    Serve {
-        /// The URL of an app, which lists its functions, or one function with its URL: order=http://127.0.0.1:8000/
-        #[arg(value_name = "[FUNCTION=]URL", required = true)]
-        functions: Vec<String>,
-        /// Data directory
-        #[arg(long, value_name = "FOLDER", default_value = "workflows")]
-        dir: PathBuf,
-        /// Address of the HTTP API
-        #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7490", value_parser = address)]
-        http: SocketAddr,
-    },
+    Serve(Serve),
+}
+
+/// `anabranch workflows serve`
+#[cfg(feature = "protocols")]
+#[derive(Debug, Args)]
+pub struct Serve {
+    /// The URL of an app, which lists its functions, or one function with its URL: order=http://127.0.0.1:8000/
+    #[arg(value_name = "[FUNCTION=]URL", required = true)]
+    pub functions: Vec<String>,
+    /// Data directory
+    #[arg(long, value_name = "FOLDER", default_value = "workflows")]
+    pub dir: PathBuf,
+    /// Address of the HTTP API
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7490", value_parser = address)]
+    pub http: SocketAddr,
+    /// Be a worker and the HTTP API of this running deployment, instead of opening a data directory
+    #[arg(long, value_name = "FILE", conflicts_with = "dir")]
+    pub deployment: Option<PathBuf>,
+    /// File with the token to send to functions; the default is the value of ANABRANCH_FUNCTION_TOKEN, or on loopback
+    /// one that this user's apps share
+    #[arg(long, value_name = "FILE")]
+    pub function_token_file: Option<PathBuf>,
+    /// Trust these PEM certificates for https:// functions, instead of the system's authorities
+    #[arg(long, value_name = "FILE")]
+    pub function_ca: Option<PathBuf>,
+    #[command(flatten)]
+    pub access: HttpAccess,
 }

@@ -1,22 +1,19 @@
 //! `anabranch workflows serve`: runs workflows whose functions are HTTP endpoints, and serves the HTTP API.
 
-use crate::args::Format;
+use crate::args::{Format, Serve};
 use crate::deploy::{Stop, runtime};
 use crate::deployment::running;
-use crate::exit::{CommandError, Exit, Result, print_line};
-use crate::http_flags::{self, file, file_flag};
-use crate::node;
+use crate::exit::{Exit, OrUsage, Result, print_line, usage, with_help};
+use crate::{http_flags, node};
 use anabranch::deploy::Deployment;
 use anabranch::json::Json;
 use anabranch::private;
 use anabranch_http::Token;
 use anabranch_workflows::{Apps, Definition, Endpoint, Workflow, Workflows, http, protocol};
-use clap::{ArgMatches, Command};
+use anyhow::Context;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::net::TcpListener;
 
 /// The functions that the command line names, and the apps that list their own.
 struct Endpoints {
@@ -24,40 +21,24 @@ struct Endpoints {
     apps: Option<Arc<Apps>>,
 }
 
-/// Adds the flags that `WorkflowsVerb::Serve` does not have.
-pub fn attach_flags(command: Command) -> Command {
-    let deployment =
-        "Be a worker and the HTTP API of this running deployment, instead of opening a data directory";
-    let token = "File with the token to send to functions; the default is the value of ANABRANCH_FUNCTION_TOKEN, or on loopback one that this user's apps share";
-    let authority =
-        "Trust these PEM certificates for https:// functions, instead of the system's authorities";
-    command
-        .arg(file_flag("deployment", deployment).conflicts_with("dir"))
-        .arg(file_flag("function-token-file", token))
-        .arg(file_flag("function-ca", authority))
-        .args(http_flags::front())
-}
-
 /// Serves until SIGINT or SIGTERM.
-pub fn run(functions: &[String], dir: &Path, address: SocketAddr, flags: &ArgMatches) -> Result {
+pub fn run(args: &Serve) -> Result {
     node::start_logs(Format::default())?;
-    let endpoints = endpoints(functions, flags)?;
-    let access = http_flags::access(flags, address, Default::default())?;
-    let deployment = file(flags, "deployment").map(deployment).transpose()?;
-    let failure = |error: &dyn ToString| CommandError::failure(error.to_string());
+    let endpoints = endpoints(args)?;
+    let (address, dir) = (args.http, args.dir.as_path());
+    let access = args.access.for_server(address, None)?;
+    let deployment = args.deployment.as_deref().map(deployment).transpose()?;
+
     runtime()?.block_on(async {
         let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
-        let listener = TcpListener::bind(address).await.map_err(|error| {
-            let help = "choose another address with --http";
-            CommandError::failure(format!("cannot listen on {address}: {error}\n  help: {help}"))
-        })?;
-        let address = listener.local_addr().map_err(|error| failure(&error))?;
+        let listener = http_flags::listen(address).await?;
+        let address = listener.local_addr()?;
         let workflows = Arc::new(match &deployment {
             Some(deployment) => {
-                let connected = Workflows::connect(deployment).await.map_err(|error| failure(&error))?;
+                let connected = Workflows::connect(deployment).await?;
                 connected.with_signatures(definitions(&endpoints))
             }
-            None => Workflows::open(dir, definitions(&endpoints)).await.map_err(|error| failure(&error))?,
+            None => Workflows::open(dir, definitions(&endpoints)).await?,
         });
         let work = async {
             if deployment.is_some() {
@@ -76,7 +57,8 @@ pub fn run(functions: &[String], dir: &Path, address: SocketAddr, flags: &ArgMat
             () = http::serve_with(listener, access, workflows.clone()) => Ok(()),
             worked = work => worked,
         };
-        worked.map(|()| Exit::Ok).map_err(|error| failure(&error))
+        worked?;
+        Ok(Exit::Ok)
     })
 }
 
@@ -100,18 +82,17 @@ fn local_token() -> Result<Token> {
         .join("anabranch");
     let path = directory.join("function-token");
     let created = private::create_dir(&directory).and_then(|()| private::create_secret(&path));
-    created.map_err(|error| format!("{}: {error}", path.display())).and_then(|()| Token::from_file(&path)).map_err(|why| {
-        CommandError::failure(format!(
-            "there is no token for the functions: {why}\n  help: give them and this command the same ANABRANCH_FUNCTION_TOKEN"
-        ))
-    })
+    let token =
+        created.with_context(|| path.display().to_string()).and_then(|()| Ok(Token::from_file(&path)?));
+    let help = "give them and this command the same ANABRANCH_FUNCTION_TOKEN";
+    token.context("there is no token for the functions").map_err(|error| with_help(error, help))
 }
 
 /// Parses each `URL` or `FUNCTION=URL`. A URL may hold secrets, so messages never quote one.
-fn endpoints(functions: &[String], flags: &ArgMatches) -> Result<Endpoints> {
-    let token = http_flags::token(flags, "function-token-file", "ANABRANCH_FUNCTION_TOKEN")?;
+fn endpoints(args: &Serve) -> Result<Endpoints> {
+    let token = http_flags::token(args.function_token_file.as_deref(), "ANABRANCH_FUNCTION_TOKEN")?;
     let (mut named, mut apps) = (BTreeMap::new(), Vec::new());
-    for (number, text) in (1..).zip(functions) {
+    for (number, text) in (1..).zip(&args.functions) {
         // Without a name, the first `=` may be in the URL's query.
         let (name, url) = match text.split_once('=').filter(|(name, _)| !name.contains("://")) {
             Some((name, url)) => (Some(name), url),
@@ -119,12 +100,13 @@ fn endpoints(functions: &[String], flags: &ArgMatches) -> Result<Endpoints> {
             None => {
                 let help =
                     "write an app as http://127.0.0.1:8000/, or one function as order=http://127.0.0.1:8000/";
-                return Err(CommandError::usage(format!("function {number} lacks a URL\n  help: {help}")));
+                return Err(usage(format!("function {number} lacks a URL\n  help: {help}")));
             }
         };
         let what = name.map_or(format!("app {number}"), |name| format!("the function `{name}`"));
-        let wrong = |why: &str| CommandError::usage(format!("{what}: {why}"));
-        let mut endpoint = Endpoint::new(url, file(flags, "function-ca")).map_err(|why| wrong(&why))?;
+
+        let mut endpoint =
+            Endpoint::new(url, args.function_ca.as_deref()).with_context(|| what.clone()).or_usage()?;
         match &token {
             Some(token) => endpoint = endpoint.with_token(token.clone()),
             None if endpoint.is_loopback() => endpoint = endpoint.with_token(local_token()?),
@@ -139,7 +121,7 @@ fn endpoints(functions: &[String], flags: &ArgMatches) -> Result<Endpoints> {
         };
         // Functions live as long as the program.
         if named.insert(&*name.to_string().leak(), Arc::new(endpoint)).is_some() {
-            return Err(wrong("two functions have this name"));
+            return Err(usage(format!("{what}: two functions have this name")));
         }
     }
     Ok(Endpoints { named, apps: (!apps.is_empty()).then(|| Apps::new(apps)) })

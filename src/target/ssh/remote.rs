@@ -4,9 +4,10 @@
 //! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. The gateway has
 //! `pid.gateway`. A host needs only a shell with the usual tools, and `flock`.
 
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use crate::target::bundle::{Bundle, PRIVATE, STORAGE_TLS};
 use crate::target::{Host, Instance, Site, gateway, update};
+use anyhow::{Context, anyhow, bail};
 use std::fs::{DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Write};
@@ -104,16 +105,15 @@ impl<'a> Remote<'a> {
     /// Locks the directory for as long as this value lives. Another command would overwrite the uploaded files.
     pub fn lock(&mut self) -> Result<()> {
         let (name, directory) = (&self.host.name, &self.directory);
-        let failed =
-            |error: std::io::Error| CommandError::failure(format!("{name}: the SSH command failed: {error}"));
+        let failed = || format!("{name}: the SSH command failed");
         let mut child =
-            self.command("sh")?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
+            self.command("sh")?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().with_context(failed)?;
         // The lock of an interrupted command is released a moment later.
         let script = format!(
             "cd; umask 077; mkdir -p {directory} && exec 9>{directory}/lock && for _ in 1 2 3 4 5; do \
              if flock -n 9; then echo locked; exec cat; fi; sleep 1; done; echo busy; exit\n"
         );
-        child.stdin.as_mut().expect("it is piped").write_all(script.as_bytes()).map_err(failed)?;
+        child.stdin.as_mut().expect("it is piped").write_all(script.as_bytes()).with_context(failed)?;
         let mut lines =
             BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(|line| line.ok());
         let said = lines.find(|line| ["locked", "busy"].contains(&&**line));
@@ -123,19 +123,17 @@ impl<'a> Remote<'a> {
             Some(_) => "another `deploy` or `rescale` is using it\n  help: wait until that has finished",
             None => "see above",
         };
-        Err(CommandError::failure(format!(
-            "{name}: {directory} cannot be locked, so nothing was changed: {why}"
-        )))
+        Err(anyhow!("{name}: {directory} cannot be locked, so nothing was changed: {why}"))
     }
 
     /// Fails if the uploaded program would not start on the data.
     pub fn check_data(&self) -> Result<()> {
         let said = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
         match said.lines().any(|line| line == "failed") {
-            true => Err(CommandError::failure(format!(
+            true => Err(anyhow!(
                 "the new version would not start on {}, so no node was stopped; see above",
                 self.host.name
-            ))),
+            )),
             false => Ok(()),
         }
     }
@@ -167,11 +165,11 @@ impl<'a> Remote<'a> {
         let said = self
             .script("chmod 700 program.new\n./program.new --version || { rm program.new; echo failed; }")?;
         if said.lines().any(|line| line == "failed") {
-            return Err(CommandError::failure(format!(
+            bail!(
                 "the program does not run on {}, so no node was stopped; see above\n  \
                  help: build it for that host's processor and C library",
                 self.host.name
-            )));
+            );
         }
         for (name, text) in &bundle.texts {
             put(name, Input::Text(text))?;
@@ -264,8 +262,7 @@ impl<'a> Remote<'a> {
     /// The SSH command that runs `command` on the host.
     pub fn command(&self, command: &str) -> Result<Command> {
         let mut words = self.site.args.ssh.split_whitespace();
-        let mut ssh =
-            Command::new(words.next().ok_or_else(|| CommandError::usage("`--ssh` names no program"))?);
+        let mut ssh = Command::new(words.next().ok_or_else(|| usage("`--ssh` names no program"))?);
         ssh.args(words);
         // The user's options come first, and so take precedence.
         if Path::new(ssh.get_program()).ends_with("ssh") {
@@ -278,7 +275,7 @@ impl<'a> Remote<'a> {
 
     /// Runs a command on the host, and returns its output.
     fn run(&self, command: &str, input: Input<'_>) -> Result<String> {
-        let failed = |why: String| CommandError::failure(format!("{}: {why}", self.host.name));
+        let failed = |why: String| anyhow!("{}: {why}", self.host.name);
         let mut ssh = self.command(command)?;
         let program = ssh.stdout(Stdio::piped()).get_program().to_string_lossy().into_owned();
         ssh.stdin(match input {

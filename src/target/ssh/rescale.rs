@@ -4,11 +4,12 @@
 
 use super::remote::Remote;
 use super::{READY_TIMEOUT, restart_gateway, stats, write_for_clients};
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, describe};
 use crate::rescale::Task;
 use crate::target::bundle::Bundle;
 use crate::target::{Instance, Site};
-use anabranch::rescale::{Host, Link, Service};
+use anabranch::rescale::{Host, Link, Service, SupervisorError};
+use anyhow::bail;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -63,13 +64,12 @@ pub(in crate::target) fn rescale(site: &Site<'_>, task: &Task<'_>) -> Result {
     let agent = |remote: &Remote<'_>| {
         let command =
             format!("cd; cd {} && exec ./program.new rescale deployment.toml.new --agent", remote.directory);
-        let link = Link::spawn(&remote.host.name, remote.command(&command)?);
-        let link = link.map_err(|error| CommandError::failure(error.to_string()))?;
-        Ok(Host::remote(Arc::new(Mutex::new(link)), None, site.node_names(&remote.host.nodes)))
+        let link = Link::spawn(&remote.host.name, remote.command(&command)?)?;
+        anyhow::Ok(Host::remote(Arc::new(Mutex::new(link)), None, site.node_names(&remote.host.nodes)))
     };
     let agents = hosts.iter().map(agent).collect::<Result<_>>()?;
     let exit = task.perform(agents, &Supervisors { site, hosts })?;
-    if !task.flags.check && !task.flags.undo {
+    if !task.args.check && !task.args.undo {
         write_for_clients(site, &bundle)?;
     }
     Ok(exit)
@@ -77,17 +77,20 @@ pub(in crate::target) fn rescale(site: &Site<'_>, task: &Task<'_>) -> Result {
 
 impl Supervisors<'_> {
     /// Does `work` on all hosts at once, since the service is down meanwhile.
-    fn each(&self, work: impl Fn(&Remote<'_>) -> Result<()> + Sync) -> std::result::Result<(), String> {
+    fn each(
+        &self,
+        work: impl Fn(&Remote<'_>) -> Result<()> + Sync,
+    ) -> std::result::Result<(), SupervisorError> {
         std::thread::scope(|scope| {
             let all = Vec::from_iter(self.hosts.iter().map(|host| scope.spawn(|| work(host))));
             all.into_iter()
                 .try_for_each(|one| one.join().expect("it does not panic"))
-                .map_err(|error| error.message)
+                .map_err(|error| describe(&error).into())
         })
     }
 
     /// Waits until each node is ready, or is no member.
-    fn wait(&self) -> std::result::Result<(), String> {
+    fn wait(&self) -> Result<()> {
         let (site, until) = (self.site, Instant::now() + READY_TIMEOUT);
         let mut awaited = site.nodes();
         loop {
@@ -106,14 +109,14 @@ impl Supervisors<'_> {
                     .iter()
                     .find(|remote| remote.host.nodes.contains(&node))
                     .expect("it has a host");
-                return Err(format!(
+                bail!(
                     "{} on {} is not ready after {} s\n  help: run this command again; the log output is in `{}/log` on that host\n{}",
                     site.deployment.node_name(node),
                     remote.host.name,
                     READY_TIMEOUT.as_secs(),
                     remote.directory,
                     remote.log_tail().unwrap_or_default().trim_end()
-                ));
+                );
             }
             std::thread::sleep(Duration::from_millis(30));
         }
@@ -129,19 +132,19 @@ impl Service for Supervisors<'_> {
         true
     }
 
-    fn stop_old(&self) -> std::result::Result<(), String> {
+    fn stop_old(&self) -> std::result::Result<(), SupervisorError> {
         self.each(|host| host.script(STOP_OLD).map(drop))
     }
 
-    fn start_old(&self) -> std::result::Result<(), String> {
+    fn start_old(&self) -> std::result::Result<(), SupervisorError> {
         self.each(|host| host.script(START_OLD).map(drop))
     }
 
-    fn stop_new(&self) -> std::result::Result<(), String> {
+    fn stop_new(&self) -> std::result::Result<(), SupervisorError> {
         self.each(|host| host.script("stop pid.*.*").map(drop))
     }
 
-    fn start_new(&self) -> std::result::Result<(), String> {
+    fn start_new(&self) -> std::result::Result<(), SupervisorError> {
         self.each(|remote| {
             let is_here = |instance: &&Instance| !remote.host.share(instance).is_empty();
             remote.start(&Vec::from_iter(self.site.instances.iter().filter(is_here)))
