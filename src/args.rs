@@ -102,7 +102,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use std::net::{SocketAddr, ToSocketAddrs};
 
 /// Upper bound of `--clients`, because one thread generates the load.
-pub(crate) const MOST_CLIENTS: i64 = 262_144;
+pub(crate) const MAX_CLIENTS: i64 = 262_144;
 
 const EXIT_CODES: &str = "\
 Exit codes:

@@ -2,7 +2,7 @@
 //! an original protocol with its scaled versions.
 
 use crate::Protocols;
-use crate::args::{Bench, Format, MOST_CLIENTS};
+use crate::args::{Bench, Format, MAX_CLIENTS};
 use crate::deploy::this_program;
 use crate::deployment::{load as load_deployment, named, shared};
 use crate::exit::{Exit, OrUsage, Result, usage};
@@ -34,8 +34,8 @@ pub fn run(args: &Bench, protocols: &Protocols) -> Result {
             "`--clients` and `--duration` must be positive, and the duration less than 1000000 seconds",
         ));
     }
-    if args.clients.iter().any(|clients| *clients > MOST_CLIENTS as usize) {
-        return Err(usage(format!("`--clients` is at most {MOST_CLIENTS}")));
+    if args.clients.iter().any(|clients| *clients > MAX_CLIENTS as usize) {
+        return Err(usage(format!("`--clients` is at most {MAX_CLIENTS}")));
     }
     let mut named_protocols = Vec::new();
     for (i, name) in args.protocols.iter().enumerate() {
@@ -279,10 +279,10 @@ fn default_deployment(
         let same = base.and_then(|base| base.roles.iter().find(|r| r.name == *name));
         same.map_or(if takes(role) { 1 } else { 3 }, |r| r.instances)
     };
-    let wanted: Vec<u32> = protocol.roles().iter().enumerate().map(size).collect();
+    let requested: Vec<u32> = protocol.roles().iter().enumerate().map(size).collect();
     let rules = rules_of(protocol)?;
-    let permitted = rules.permitted_instances(instances, |role| wanted[role.index()]);
-    let sizes: Vec<u32> = (0..wanted.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
+    let permitted = rules.permitted_instances(instances, |role| requested[role.index()]);
+    let sizes: Vec<u32> = (0..requested.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
     for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
         // All roles of a sharded protocol have the same number of partitions.
@@ -358,11 +358,11 @@ fn load(args: &Bench, running: &mut [Deployed]) -> Result<Report> {
             );
         }
         if 2 * failed > run.operations {
-            let (name, answered) = (&run.target, run.operations - failed);
-            bail!(mostly_failed(name, answered, run.refused, run.unknown));
+            let (name, responded) = (&run.target, run.operations - failed);
+            bail!(mostly_failed(name, responded, run.refused, run.unknown));
         }
-        let tell = || eprintln!("{name}: {:.0} op/s", run.throughput);
-        BAR.get().map_or_else(tell, |bar| bar.suspend(tell));
+        let print = || eprintln!("{name}: {:.0} op/s", run.throughput);
+        BAR.get().map_or_else(print, |bar| bar.suspend(print));
     }
     Ok(report)
 }
@@ -371,7 +371,7 @@ fn load(args: &Bench, running: &mut [Deployed]) -> Result<Report> {
 fn stored_data(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
     let (layout, logged) = (deployment.layout(), protocol.logged());
     deployment.present_nodes().into_iter().find_map(|node| {
-        let role = layout.seat(node)?.role;
+        let role = layout.position(node)?.role;
         // Variables have a row from the start.
         let is_machine =
             |name: &str| protocol.declarations().machines.iter().any(|m| (m.role, m.name) == (role, name));

@@ -48,8 +48,8 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     }
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
-        let (began, patience) = (Instant::now(), Duration::from_millis(timeout));
-        let mut client = match Client::connect_within(protocol, &deployment, patience).await {
+        let (started, limit) = (Instant::now(), Duration::from_millis(timeout));
+        let mut client = match Client::connect_within(protocol, &deployment, limit).await {
             Err(error @ ConnectError::Unreachable { .. }) => {
                 return anyhow::Ok(Err(CallError::NotSent(format!(
                     "too few nodes are up to serve any request; for example, {error}"
@@ -63,7 +63,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
         if args.trace {
             eprintln!("traced: anabranch trace {} {:016x}", args.deployment.display(), client.session());
         }
-        Ok(client.with_timeout(patience.saturating_sub(began.elapsed())).call(info.name, &values).await)
+        Ok(client.with_timeout(limit.saturating_sub(started.elapsed())).call(info.name, &values).await)
     })?;
     Ok(report(protocol, info, outcome, args.format))
 }

@@ -28,21 +28,21 @@ const AUTHORITY_DAYS: u32 = 20 * 365;
 pub fn run(args: &Certify, protocols: &Protocols) -> Result {
     let (_, deployment) = load(&args.deployment, protocols)?;
     let beside = args.deployment.with_file_name("tls");
-    let folder = args.out.as_ref().or(deployment.tls.as_ref()).unwrap_or(&beside);
-    let made = fs::create_dir_all(folder)
-        .and_then(|()| anabranch::private::ignore_in_git(folder, &["*.key", "*.pem"]));
-    made.with_context(|| folder.display().to_string())?;
-    let authority = authority(folder)?;
+    let directory = args.out.as_ref().or(deployment.tls.as_ref()).unwrap_or(&beside);
+    let created = fs::create_dir_all(directory)
+        .and_then(|()| anabranch::private::ignore_in_git(directory, &["*.key", "*.pem"]));
+    created.with_context(|| directory.display().to_string())?;
+    let authority = authority(directory)?;
     let holders = deployment.certificate_holders();
     for holder in &holders {
-        let node = deployment.find_seat(holder).is_some();
-        let text =
-            certificate(&authority, holder, node, args.days).with_context(|| folder.display().to_string())?;
-        write(&folder.join(format!("{holder}.pem")), &text)?;
+        let node = deployment.find_node(holder).is_some();
+        let text = certificate(&authority, holder, node, args.days)
+            .with_context(|| directory.display().to_string())?;
+        write(&directory.join(format!("{holder}.pem")), &text)?;
     }
     println!(
         "{}: wrote certificates for {}, valid for {} days",
-        folder.display(),
+        directory.display(),
         holders.join(", "),
         args.days
     );
@@ -59,10 +59,10 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Loads the certificate authority from `folder`, or creates it if there is none.
-fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
-    let (shown, secret) = (folder.join("authority.pem"), folder.join("authority.key"));
-    let key = match (shown.exists(), secret.exists()) {
+/// Loads the certificate authority from `directory`, or creates it if there is none.
+fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>> {
+    let (public, secret) = (directory.join("authority.pem"), directory.join("authority.key"));
+    let key = match (public.exists(), secret.exists()) {
         (_, true) => {
             let text = fs::read_to_string(&secret).with_context(|| secret.display().to_string())?;
             KeyPair::from_pem(&text).with_context(|| secret.display().to_string())?
@@ -72,7 +72,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
                 "{} is missing, so no certificates can be signed for {}\n  \
                  help: restore the key, or create a new authority in another directory with --out",
                 secret.display(),
-                shown.display()
+                public.display()
             );
             return Err(usage(message));
         }
@@ -90,25 +90,25 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     valid_for(&mut params, AUTHORITY_DAYS);
-    if !shown.exists() {
-        write(&shown, &params.self_signed(&key).with_context(|| shown.display().to_string())?.pem())?;
+    if !public.exists() {
+        write(&public, &params.self_signed(&key).with_context(|| public.display().to_string())?.pem())?;
     }
     // During a rotation of the authority, the file holds two certificates.
     let mut trusted =
-        CertificateDer::pem_file_iter(&shown).with_context(|| shown.display().to_string())?.flatten();
+        CertificateDer::pem_file_iter(&public).with_context(|| public.display().to_string())?.flatten();
     let has = |certificate: &[u8], part: &[u8]| certificate.windows(part.len()).any(|bytes| bytes == part);
     let Some(certificate) = trusted.find(|certificate| has(certificate, key.public_key_raw())) else {
         return Err(usage(format!(
             "{} is not the key of {}, so its certificates would be rejected; nothing was changed\n  help: restore the matching key",
             secret.display(),
-            shown.display()
+            public.display()
         )));
     };
     if !has(&certificate, own.as_bytes()) {
         return Err(usage(format!(
             "{} was not created by `anabranch certify`, which signs only for its own authorities\n  \
              help: issue the certificates with the tool that created this authority",
-            shown.display()
+            public.display()
         )));
     }
     Ok(Issuer::new(params, key))

@@ -25,10 +25,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// How long nodes may take to drain.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Options that start this program as a node, with the subcommand `verb`, which must know the protocol.
-pub(crate) fn this_program(verb: &str, log: Format) -> Result<LaunchOptions> {
+/// Options that start this program as a node, with the subcommand `subcommand`, which must know the protocol.
+pub(crate) fn this_program(subcommand: &str, log: Format) -> Result<LaunchOptions> {
     let log = if log == Format::Json { "json" } else { "text" };
-    LaunchOptions::this_program(&[verb, "--launched", "--log", log]).context("this program cannot be found")
+    LaunchOptions::this_program(&[subcommand, "--launched", "--log", log])
+        .context("this program cannot be found")
 }
 
 /// Runs the subcommand until SIGINT or SIGTERM.
@@ -56,8 +57,8 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         chosen.extend(find(&deployment, Some(name))?);
     }
     // A second supervisor would overwrite the first one's running file, and tools would no longer find its nodes.
-    let held = File::open(&args.deployment).ok().filter(|_| chosen.is_empty());
-    if held.as_ref().is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
+    let lock = File::open(&args.deployment).ok().filter(|_| chosen.is_empty());
+    if lock.as_ref().is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
         let file = args.deployment.display();
         bail!(
             "another `deploy` is already running {file}\n  \
@@ -71,7 +72,7 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         true => Supervised::new(protocol, deployment, options),
     };
     let nodes = nodes.or_usage()?;
-    keep_all(vec![(nodes, report)], &mut |_, _| {})
+    supervise(vec![(nodes, report)], &mut |_, _| {})
 }
 
 /// Fails if a node of this program would refuse its data directory. Says whether there is any, for the targets' scripts.
@@ -93,18 +94,18 @@ fn check(protocol: &dyn Protocol, deployment: &Deployment) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Supervises nodes until SIGINT or SIGTERM. Calls `look` several times a second, which may add and remove nodes. The
-/// second argument of `look` is true in the last call.
-pub(crate) fn keep_all(
+/// Supervises nodes until SIGINT or SIGTERM. Calls `reconcile` several times a second, which may add and remove nodes. The
+/// second argument of `reconcile` is true in the last call.
+pub(crate) fn supervise(
     mut all: Vec<(Supervised, Report)>,
-    look: &mut dyn FnMut(&mut Vec<(Supervised, Report)>, bool),
+    reconcile: &mut dyn FnMut(&mut Vec<(Supervised, Report)>, bool),
 ) -> Result {
     until_stopped(|| {
         let turn = Duration::from_millis(100) / all.len().max(1) as u32;
         for (nodes, report) in &mut all {
             nodes.watch(turn, &mut |event| report.event(event));
         }
-        look(&mut all, false);
+        reconcile(&mut all, false);
         for (nodes, report) in &mut all {
             report.publish(nodes.deployment());
             // Report readiness only after the addresses are published: a script that waits for it connects immediately.
@@ -112,16 +113,16 @@ pub(crate) fn keep_all(
         }
     })?;
     // A node that has just been removed exits by itself, which is not a failure.
-    look(&mut all, true);
+    reconcile(&mut all, true);
     let mut unclean = Vec::new();
     // Stop all nodes concurrently, so that each can still reach the others while it drains.
     let stop = |(nodes, report): (Supervised, Report)| {
-        report.say_of_all("stopping");
+        report.print_overall("stopping");
         (std::thread::spawn(|| nodes.stop(GRACE)), report)
     };
     for (stopping, report) in all.into_iter().map(stop).collect::<Vec<_>>() {
         let ended = stopping.join().expect("it does not panic");
-        report.say_of_all("stopped");
+        report.print_overall("stopped");
         unclean.extend(ended.iter().filter(|e| !e.orderly).map(|e| format!("{}: {}", e.name, e.how)));
     }
     logs::flush();
@@ -156,10 +157,10 @@ impl Stop {
         Ok(Stop { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
     async fn within(&mut self, time: Duration) -> bool {
-        tokio::time::timeout(time, self.come()).await.is_ok()
+        tokio::time::timeout(time, self.received()).await.is_ok()
     }
     /// Waits for either signal.
-    pub async fn come(&mut self) {
+    pub async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -183,11 +184,11 @@ pub(crate) struct Report {
     /// Provides the names of the nodes.
     deployment: Deployment,
     /// Whether other deployments with the same node names report to the same output.
-    among_others: bool,
+    with_deployment_name: bool,
     /// Whether this report covers only some of the supervised nodes, and so omits the events about all nodes.
-    of_some: bool,
+    for_subset: bool,
     /// The nodes that have neither started listening nor exited yet.
-    pub(crate) untried: BTreeSet<String>,
+    pub(crate) starting: BTreeSet<String>,
 }
 
 impl Report {
@@ -207,16 +208,16 @@ impl Report {
             writing: None,
             awaited: Some(nodes.clone().collect()),
             deployment: deployment.clone(),
-            among_others: false,
-            of_some: false,
-            untried: nodes.collect(),
+            with_deployment_name: false,
+            for_subset: false,
+            starting: nodes.collect(),
         }
     }
 
     /// Omits the events about all nodes.
     #[cfg(feature = "protocols")]
-    pub(crate) fn of_some(mut self) -> Report {
-        self.of_some = true;
+    pub(crate) fn for_subset(mut self) -> Report {
+        self.for_subset = true;
         self
     }
 
@@ -225,12 +226,12 @@ impl Report {
     fn publish(&mut self, deployment: &Deployment) {
         let Some(addresses) = deployment.addresses() else { return };
         let running = Running { addresses, ..self.running.clone() };
-        let mut patience = Duration::ZERO;
+        let mut timeout = Duration::ZERO;
         if running != self.written && self.writing.is_none() {
             // Wait for the write if clients need it to find the nodes, that is, unless all addresses are fixed.
             let fixed = self.deployment.addresses().is_some_and(|fixed| fixed == running.addresses);
             if !fixed && running.addresses != self.written.addresses {
-                patience = GRACE;
+                timeout = GRACE;
             }
             self.written = running.clone();
             let ((done, outcome), file, stem) = (channel(), self.file.clone(), self.stem.clone());
@@ -239,13 +240,13 @@ impl Report {
             let thread = std::thread::Builder::new().spawn(write);
             self.writing = thread.ok().map(|_| outcome);
         }
-        let Some(Ok(outcome)) = self.writing.as_ref().map(|outcome| outcome.recv_timeout(patience)) else {
+        let Some(Ok(outcome)) = self.writing.as_ref().map(|outcome| outcome.recv_timeout(timeout)) else {
             return;
         };
         self.writing = None;
         if let Err(error) = outcome {
             let file = Running::path(&self.stem);
-            self.say(json!({ "event": "unwritten", "file": file, "error": error.to_string() }), || {
+            self.print(json!({ "event": "unwritten", "file": file, "error": error.to_string() }), || {
                 format!(
                     "{} cannot be written: {error}; `call` and `status` need it to find the nodes",
                     file.display()
@@ -254,49 +255,49 @@ impl Report {
         }
     }
 
-    fn say_of_all(&self, event: &str) {
-        if !self.of_some {
-            self.say(json!({ "event": event }), || event.to_string());
+    fn print_overall(&self, event: &str) {
+        if !self.for_subset {
+            self.print(json!({ "event": event }), || event.to_string());
         }
     }
 
     /// Reports once that all nodes are ready, as soon as they are.
     fn all_ready(&mut self) {
-        if self.awaited.take_if(|awaited| awaited.is_empty()).is_some() && !self.of_some {
+        if self.awaited.take_if(|awaited| awaited.is_empty()).is_some() && !self.for_subset {
             let protocol = &self.deployment.protocol;
             let value = json!({ "event": "running", "protocol": protocol });
-            self.say(value, || format!("{protocol} is ready; Ctrl-C stops it"));
+            self.print(value, || format!("{protocol} is ready; Ctrl-C stops it"));
         }
     }
 
     /// Adds the deployment's name to each line.
     #[cfg(feature = "protocols")]
-    pub(crate) fn among_others(mut self) -> Report {
-        self.among_others = true;
+    pub(crate) fn with_deployment_name(mut self) -> Report {
+        self.with_deployment_name = true;
         self
     }
 
     fn event(&mut self, event: Event) {
         match event {
             Event::Progress(Progress::Listening { node, address, pid }) => {
-                self.untried.remove(&node);
+                self.starting.remove(&node);
                 let value = json!({ "event": "listening", "node": node, "address": address, "pid": pid });
-                self.say(value, || format!("{node} is listening on {address} (process {pid})"));
+                self.print(value, || format!("{node} is listening on {address} (process {pid})"));
             }
             Event::Progress(Progress::Ready { node }) => {
                 self.running.down.remove(&node);
-                self.say(json!({ "event": "ready", "node": node }), || format!("{node} is ready"));
+                self.print(json!({ "event": "ready", "node": node }), || format!("{node} is ready"));
                 self.awaited.iter_mut().for_each(|awaited| _ = awaited.remove(&node));
             }
             Event::Ended(ended, follows) => {
                 let (after, with) = follows.map_or_else(Default::default, |f| (f.after, f.with));
                 let with: Vec<String> = with.iter().map(|&n| self.deployment.node_name(n)).collect();
-                self.untried.retain(|node| *node != ended.name && !with.contains(node));
+                self.starting.retain(|node| *node != ended.name && !with.contains(node));
                 let value = json!({
                     "event": "ended", "node": ended.name, "how": ended.how, "restart_in_s": after.as_secs(),
                     "with": with,
                 });
-                self.say(value, || {
+                self.print(value, || {
                     let with = if with.is_empty() {
                         String::new()
                     } else {
@@ -315,9 +316,9 @@ impl Report {
         }
     }
 
-    fn say(&self, mut value: Value, text: impl Fn() -> String) {
+    fn print(&self, mut value: Value, text: impl Fn() -> String) {
         let mut of = String::new();
-        if self.among_others {
+        if self.with_deployment_name {
             of = format!("{}: ", self.deployment.name);
             value["deployment"] = json!(self.deployment.name);
         }

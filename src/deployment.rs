@@ -121,8 +121,8 @@ pub fn nodes(deployment: &Deployment, name: Option<&str>) -> Result<Vec<NodeInde
     let layout = deployment.layout();
     match name {
         None => Ok((0..layout.nodes()).map(NodeIndex).collect()),
-        Some(name) => match deployment.find_seat(name) {
-            Some(seat) => Ok(vec![layout.index(seat)]),
+        Some(name) => match deployment.find_node(name) {
+            Some(position) => Ok(vec![layout.index(position)]),
             None => {
                 let all: Vec<String> =
                     (0..layout.nodes()).map(|i| deployment.node_name(NodeIndex(i))).collect();

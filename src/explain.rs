@@ -23,7 +23,7 @@ pub fn run(args: &Explain) -> Result {
         roles.into_iter().map(|role| outlook_by(&p, role, args.key.as_deref())).collect();
     if let Some(key) = &args.key {
         let unknown =
-            |way: &RewriteOption| way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
+            |option: &RewriteOption| option.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
         if roles.iter().all(|role| role.ways.iter().any(unknown)) {
             let of =
                 |role: &Outlook| p.roles.iter().position(|r| r.name == role.role).map(|n| RoleId(n as u32));
@@ -52,7 +52,7 @@ pub fn run(args: &Explain) -> Result {
                 if roles
                     .iter()
                     .flat_map(|role| &role.ways)
-                    .any(|way| way.verdict.as_ref().is_ok_and(auto::accepts) && way.relieves())
+                    .any(|option| option.verdict.as_ref().is_ok_and(auto::accepts) && option.relieves())
                 {
                     println!("To apply the rewrites: anabranch rewrite {file} --auto --out DIR");
                 }
@@ -90,7 +90,7 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
 /// remaining obstacle once if `all` is set or no rewrite applies.
 fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
     println!("\n== {}", role.role);
-    let tell = |obstacle: &Obstacle| {
+    let print = |obstacle: &Obstacle| {
         println!("\nno   {}", obstacle.refusal.item);
         let report = render_diagnostic(file, text, &obstacle.refusal.diagnostic, false);
         report.lines().for_each(|line| println!("     {line}"));
@@ -101,13 +101,13 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
         println!("     prevents");
         obstacle.prevents(role, usize::MAX).iter().for_each(|what| println!("       {what}"));
     };
-    role.obstacles.iter().filter(|o| o.whole).for_each(tell);
-    for way in &role.ways {
-        let Ok(justification) = &way.verdict else { continue };
+    role.obstacles.iter().filter(|o| o.whole).for_each(print);
+    for option in &role.ways {
+        let Ok(justification) = &option.verdict else { continue };
         let trust =
             if auto::accepts(justification) { "" } else { ", but only if the assumptions below hold" };
-        println!("\nyes  {}{trust}", way.title);
-        if let Some(gain) = way.gain {
+        println!("\nyes  {}{trust}", option.title);
+        if let Some(gain) = option.gain {
             println!("     {:<12} {gain}", "moves");
         }
         for evidence in &justification.established {
@@ -117,28 +117,28 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
             println!("     {:<12} {assumption}", "assumes");
         }
         println!();
-        way.step().lines().for_each(|line| println!("     {line}"));
+        option.step().lines().for_each(|line| println!("     {line}"));
     }
-    if role.ways.iter().any(|way| way.verdict.is_ok() && way.title.contains('#')) {
+    if role.ways.iter().any(|option| option.verdict.is_ok() && option.title.contains('#')) {
         println!("\n`name#0` is the first rule with the head `name`, `name#1` the second.");
     }
     let others: Vec<&Obstacle> = role.obstacles.iter().filter(|o| !o.whole).collect();
-    if all || role.ways.iter().all(|way| way.verdict.is_err()) {
-        others.into_iter().for_each(tell);
+    if all || role.ways.iter().all(|option| option.verdict.is_err()) {
+        others.into_iter().for_each(print);
     } else if !others.is_empty() {
         println!("\nOther keys and splits are refused; `--details` gives the reasons.");
     }
 }
 
 fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
-    let way = |way: &RewriteOption| match &way.verdict {
+    let option = |option: &RewriteOption| match &option.verdict {
         Ok(justification) => json!({
-            "rewrite": way.rewrite.name(),
-            "title": way.title,
+            "rewrite": option.rewrite.name(),
+            "title": option.title,
             "applies": true,
-            "relieves": way.relieves(),
-            "gain": way.gain.map(gain),
-            "step": way.step(),
+            "relieves": option.relieves(),
+            "gain": option.gain.map(gain),
+            "step": option.step(),
             "established": justification.established.iter().map(|e| json!({
                 "item": e.item.to_string(),
                 "because": e.because,
@@ -150,11 +150,11 @@ fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
             "assumptions": justification.assumptions.iter().map(ToString::to_string).collect::<Vec<_>>(),
         }),
         Err(refusal) => json!({
-            "rewrite": way.rewrite.name(),
-            "title": way.title,
+            "rewrite": option.rewrite.name(),
+            "title": option.title,
             "applies": false,
             "item": refusal.item.to_string(),
-            "also": way.also.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "also": option.also.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "refusal": diagnostic_json(file, text, &refusal.diagnostic),
         }),
     };
@@ -172,7 +172,7 @@ fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
     json!({
         "role": role.role,
         "nearly": role.nearly,
-        "ways": role.ways.iter().map(way).collect::<Vec<_>>(),
+        "ways": role.ways.iter().map(option).collect::<Vec<_>>(),
         "obstacles": role.obstacles.iter().map(obstacle).collect::<Vec<_>>(),
     })
 }

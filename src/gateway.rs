@@ -100,7 +100,7 @@ pub fn run(args: &Gateway, protocols: &Protocols) -> Result {
         tokio::select! {
             () = anabranch_http::serve_until(listener, access, most_bytes, respond, stopping.notified()) => {}
             () = async {
-                stop.come().await;
+                stop.received().await;
                 stopping.notify_one();
                 tokio::time::sleep(timeout + GRACE).await;
             } => {}

@@ -35,7 +35,7 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
     let here = here.map(|node| {
         format!("{} has already run in {}", deployment.node_name(*node), deployment.data_dir.display())
     });
-    if let Some(why) = here.or_else(|| objection(protocol, &deployment, &names)) {
+    if let Some(why) = here.or_else(|| evidence_of_earlier_run(protocol, &deployment, &names)) {
         bail!(
             "{why}; nothing was changed\n  \
              help: `init` is only for a first start. For a node that has lost its data, run `anabranch replace`; for \
@@ -51,8 +51,12 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
 }
 
 /// What a running node knows against these nodes being new.
-fn objection(protocol: &dyn Protocol, deployment: &Deployment, new: &[String]) -> Option<String> {
-    let ask = |peer: NodeIndex| {
+fn evidence_of_earlier_run(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    new: &[String],
+) -> Option<String> {
+    let query = |peer: NodeIndex| {
         let name = deployment.node_name(peer);
         match Control::connect_within(protocol, deployment, peer, Duration::from_secs(1))
             .and_then(|mut node| node.met())
@@ -69,7 +73,7 @@ fn objection(protocol: &dyn Protocol, deployment: &Deployment, new: &[String]) -
     };
     let peers = if new.is_empty() { Vec::new() } else { deployment.present_nodes() };
     std::thread::scope(|scope| {
-        let asked = Vec::from_iter(peers.into_iter().map(|peer| scope.spawn(move || ask(peer))));
-        asked.into_iter().find_map(|answer| answer.join().ok()?)
+        let threads = Vec::from_iter(peers.into_iter().map(|peer| scope.spawn(move || query(peer))));
+        threads.into_iter().find_map(|thread| thread.join().ok()?)
     })
 }

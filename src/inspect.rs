@@ -26,7 +26,7 @@ pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
             Some(table) => rows(args, protocol, &deployment, node, table)?,
             None => counters(args, protocol, &deployment, node),
         };
-        let is_spare = || deployment.directory().is_ok_and(|seats| seats.is_absent(node.0));
+        let is_spare = || deployment.directory().is_ok_and(|directory| directory.is_absent(node.0));
         if let Err(error) = shown
             && (args.node.is_some() || !is_spare())
         {
@@ -76,7 +76,7 @@ fn describe(stats: &NodeStats) -> String {
         stats.cpu_system_us as f64 / 1e6,
         stats.rss_bytes >> 20,
     );
-    stats.health_problems().iter().for_each(|trouble| out += &format!("  ! {}\n", trouble.text));
+    stats.health_problems().iter().for_each(|problem| out += &format!("  ! {}\n", problem.text));
     let counters = serde_json::to_value(&stats.counters).expect("counters are plain data");
     let mut rows = Vec::new();
     for (name, value) in counters.as_object().into_iter().flatten() {
@@ -98,7 +98,7 @@ fn rows(
     node: NodeIndex,
     table: &str,
 ) -> Result<std::result::Result<(), QueryError>> {
-    let role = deployment.layout().seat(node).map_or(0, |seat| seat.role);
+    let role = deployment.layout().position(node).map_or(0, |position| position.role);
     let tables = protocol.tables();
     let Some(info) = tables.iter().find(|t| t.name == table && t.role == role) else {
         // If no node is named, skip the nodes whose role does not have this table.

@@ -5,7 +5,7 @@ mod members;
 
 use crate::Protocols;
 use crate::args::{Format, Kv, KvCommand, KvFile, Replace};
-use crate::deploy::{keep_all, until_stopped};
+use crate::deploy::{supervise, until_stopped};
 use crate::deployment::{running, shared};
 use crate::exit::{Exit, OrUsage, Result, describe, usage};
 use crate::node;
@@ -19,8 +19,8 @@ use anabranch_kv::edge;
 use anabranch_kv::session::Order;
 use anyhow::{Context, anyhow};
 use directory::{
-    CLUSTER, DEPLOYMENT, FIRST_NODE, check_not_running, claim, has_nodes, hold, hold_ports, keep, options,
-    stored_options, write_deployment_file,
+    CLUSTER, DEPLOYMENT, FIRST_NODE, check_not_running, check_options, has_nodes, lock_directory, lock_ports,
+    options, stored_options, write_deployment_file, write_if_changed,
 };
 use members::Members;
 use serde_json::json;
@@ -33,26 +33,30 @@ use std::time::{Duration, Instant};
 /// Runs the subcommand. A store serves until SIGINT or SIGTERM.
 pub fn run(args: &Kv) -> Result {
     let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
-    match &args.verb {
+    match &args.command {
         // A user who types `backup` instead of `restore` would otherwise overwrite the backup just when it is needed.
-        Some(KvCommand::Backup { of, force: false }) if of.file.exists() => {
+        Some(KvCommand::Backup { backup, force: false }) if backup.file.exists() => {
             return Err(usage(format!(
                 "{} already exists\n  help: pass `--force` to overwrite it",
-                of.file.display()
+                backup.file.display()
             )));
         }
-        Some(KvCommand::Backup { of, .. }) => return copy(of, "bytes written", &Store::backup),
-        Some(KvCommand::Replace { folder, force }) => {
-            return replace(folder, *force, args.format, &protocols);
+        Some(KvCommand::Backup { backup, .. }) => return copy(backup, "bytes written", &Store::backup),
+        Some(KvCommand::Replace { data_dir, force }) => {
+            return replace(data_dir, *force, args.format, &protocols);
         }
-        Some(KvCommand::Restore { of, merge }) => {
-            return copy(of, "keys restored", &|store, file| match if *merge { 0 } else { store.keys()? } {
-                0 => store.restore(file),
-                keys => Err(io::Error::other(format!(
-                    "the store has {keys} keys, which may be newer than the backup's; nothing was restored\n  \
+        Some(KvCommand::Restore { backup, merge }) => {
+            return copy(
+                backup,
+                "keys restored",
+                &|store, file| match if *merge { 0 } else { store.keys()? } {
+                    0 => store.restore(file),
+                    keys => Err(io::Error::other(format!(
+                        "the store has {keys} keys, which may be newer than the backup's; nothing was restored\n  \
                      help: restore into a new store, or pass `--merge` to overwrite the keys that both have"
-                ))),
-            });
+                    ))),
+                },
+            );
         }
         None => {}
     }
@@ -64,7 +68,7 @@ pub fn run(args: &Kv) -> Result {
     let args =
         &Kv { dir: args.dir.clone().or_else(|| (!args.memory).then(|| "kv-data".into())), ..args.clone() };
     let protocol = anabranch_kv::protocol(args.scaled);
-    let mut edge = Proxy {
+    let mut proxy = Proxy {
         listener: listen(args.port)?,
         protocol,
         durable: args.dir.is_some(),
@@ -78,7 +82,7 @@ pub fn run(args: &Kv) -> Result {
         let mut groups = Vec::new();
         for file in &args.deployment {
             let (protocol, deployment) = running(file, &protocols)?;
-            (edge.protocol, edge.durable) = (protocol, deployment.durability != Durability::Off);
+            (proxy.protocol, proxy.durable) = (protocol, deployment.durability != Durability::Off);
             if deployment.limits.frame_bytes < edge::FRAME_BYTES {
                 let (file, least) = (file.display(), edge::FRAME_BYTES);
                 return Err(usage(format!(
@@ -87,11 +91,11 @@ pub fn run(args: &Kv) -> Result {
             }
             groups.push(deployment);
         }
-        if groups.iter().any(|group| group.protocol != edge.protocol.name()) {
+        if groups.iter().any(|group| group.protocol != proxy.protocol.name()) {
             return Err(usage("all shards must use the same protocol"));
         }
         check_shard_order(&args.deployment, &groups)?;
-        edge.open(groups)?;
+        proxy.open(groups)?;
         until_stopped(|| std::thread::sleep(Duration::from_millis(100)))?;
         return Ok(Exit::Ok);
     }
@@ -101,15 +105,15 @@ pub fn run(args: &Kv) -> Result {
         let start = |deployment| LocalCluster::start(shared(protocol), deployment);
         let clusters =
             deployments(args).into_iter().map(start).collect::<std::result::Result<Vec<_>, _>>()?;
-        edge.open(clusters.iter().map(|cluster| cluster.deployment().clone()).collect())?;
+        proxy.open(clusters.iter().map(|cluster| cluster.deployment().clone()).collect())?;
         until_stopped(|| std::thread::sleep(Duration::from_millis(100)))?;
         for cluster in clusters {
             cluster.stop();
         }
         return Ok(Exit::Ok);
     };
-    let _held = hold(dir)?;
-    let args = &claim(dir, args)?;
+    let _held = lock_directory(dir)?;
+    let args = &check_options(dir, args)?;
     let mut groups = deployments(args);
     // Keep the new ports bound until all are chosen, so that no port is chosen twice.
     let mut chosen = Vec::new();
@@ -117,7 +121,7 @@ pub fn run(args: &Kv) -> Result {
         write_deployment_file(protocol, group, &mut chosen)?;
     }
     drop(chosen);
-    let _ports = groups.iter().map(hold_ports).collect::<Result<Vec<_>>>()?;
+    let _ports = groups.iter().map(lock_ports).collect::<Result<Vec<_>>>()?;
     groups.iter().try_for_each(|group| check_not_running(protocol, group))?;
     groups.iter().for_each(|group| anabranch::found_new_roles(protocol, group));
     // Write the `CLUSTER` file last: once it exists, a shard without node directories counts as lost.
@@ -127,22 +131,22 @@ pub fn run(args: &Kv) -> Result {
     new.try_for_each(|group| {
         std::fs::create_dir(group.join(FIRST_NODE)).and_then(|()| sync_directories(group))
     })
-    .and_then(|()| keep(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
+    .and_then(|()| write_if_changed(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
     .with_context(|| file.display().to_string())?;
     let (mut members, mut nodes) = (Members::new(args, groups), Vec::new());
     members.reconcile(&mut nodes)?;
-    let (mut edge, mut opened, mut reconciled) = (Some(edge), Ok(()), Instant::now());
-    let ended = keep_all(nodes, &mut |nodes, last| {
+    let (mut proxy, mut opened, mut reconciled) = (Some(proxy), Ok(()), Instant::now());
+    let ended = supervise(nodes, &mut |nodes, last| {
         if last || reconciled.elapsed() >= Duration::from_secs(1) {
             // The nodes that write the membership files report errors in them, and a later read may succeed.
             let _ = members.reconcile(nodes);
             reconciled = Instant::now();
         }
         // Open the proxy once every node has been tried, so that a node that cannot start does not block clients.
-        if nodes.iter().all(|(_, report)| report.untried.is_empty())
-            && let Some(edge) = edge.take()
+        if nodes.iter().all(|(_, report)| report.starting.is_empty())
+            && let Some(proxy) = proxy.take()
         {
-            opened = edge.open(members.groups.clone());
+            opened = proxy.open(members.groups.clone());
         }
     });
     opened.and(ended)
@@ -155,10 +159,10 @@ fn check_shard_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     let store =
         std::path::absolute(&files[0]).ok().and_then(|file| Some(file.parent()?.parent()?.to_owned()));
     let store = store.and_then(|dir| stored_options(&dir).ok()?).map(|store| deployments(&store));
-    let of_folder = || store.into_iter().flatten().map(|group| group.name).collect();
-    let wanted: Vec<String> = names.iter().find_map(|name| all_groups(name)).unwrap_or_else(of_folder);
-    let why = if wanted.iter().any(|name| names.contains(&name.as_str())) && wanted != names {
-        format!("the store has the shards {}", wanted.join(", "))
+    let from_directory = || store.into_iter().flatten().map(|group| group.name).collect();
+    let expected: Vec<String> = names.iter().find_map(|name| all_groups(name)).unwrap_or_else(from_directory);
+    let why = if expected.iter().any(|name| names.contains(&name.as_str())) && expected != names {
+        format!("the store has the shards {}", expected.join(", "))
     } else if (1..names.len()).any(|at| names[..at].contains(&names[at])) {
         "each shard needs a unique `name`".to_string()
     } else {
@@ -170,7 +174,7 @@ fn check_shard_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     )))
 }
 
-/// The names of all shards of a store, if `name` has the form `shop-0-of-3`.
+/// The names of all shards of a store, if `name` has the form `shop-0-backup-3`.
 fn all_groups(name: &str) -> Option<Vec<String>> {
     let (first, all) = name.rsplit_once("-of-")?;
     let (store, place) = first.rsplit_once('-')?;
@@ -196,16 +200,16 @@ fn deployments(args: &Kv) -> Vec<Deployment> {
     (0..args.shards).map(group).collect()
 }
 
-/// Allows the node whose data directory is `folder` to restart with empty state.
-fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) -> Result {
-    let deployment = folder.with_file_name(DEPLOYMENT);
-    let node = folder.file_name().filter(|_| deployment.is_file());
+/// Allows the node whose data directory is `data_dir` to restart with empty state.
+fn replace(data_dir: &Path, force: bool, format: Format, protocols: &Protocols) -> Result {
+    let deployment = data_dir.with_file_name(DEPLOYMENT);
+    let node = data_dir.file_name().filter(|_| deployment.is_file());
     let node = node.ok_or_else(|| {
         usage(format!(
             "{} is not the data directory of a store's node: there is no {DEPLOYMENT} next to it\n  \
              help: with `--shards`, include the shard, as in data/0/replica.1. If the file was removed, start \
              the store to regenerate it",
-            folder.display()
+            data_dir.display()
         ))
     })?;
     crate::replace::run(
@@ -215,12 +219,12 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
 }
 
 /// Runs a backup or a restore, and prints the count that `run` returns, followed by `what`.
-fn copy(of: &KvFile, what: &str, run: &dyn Fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
-    let password = password(of.password_file.as_ref())?;
-    let store = Store::connect((Ipv4Addr::LOCALHOST, of.port).into(), password.as_deref());
-    let mut store = store.with_context(|| format!("cannot use the store on port {}", of.port))?;
-    let much = run(&mut store, &of.file).with_context(|| of.file.display().to_string())?;
-    println!("{much} {what}");
+fn copy(backup: &KvFile, what: &str, run: &dyn Fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
+    let password = password(backup.password_file.as_ref())?;
+    let store = Store::connect((Ipv4Addr::LOCALHOST, backup.port).into(), password.as_deref());
+    let mut store = store.with_context(|| format!("cannot use the store on port {}", backup.port))?;
+    let count = run(&mut store, &backup.file).with_context(|| backup.file.display().to_string())?;
+    println!("{count} {what}");
     Ok(Exit::Ok)
 }
 

@@ -143,13 +143,13 @@ fn parser() -> clap::Command {
 /// any subcommand. Other programs exit on SIGPIPE, but here that signal must stay ignored, because nodes write to
 /// sockets and pipes.
 fn exit_on_broken_pipe() {
-    let usual = std::panic::take_hook();
+    let previous = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let said = panic.payload_as_str().unwrap_or_default();
-        if said.starts_with("failed printing to stdout") && said.contains("Broken pipe") {
+        let message = panic.payload_as_str().unwrap_or_default();
+        if message.starts_with("failed printing to stdout") && message.contains("Broken pipe") {
             std::process::exit(exit::READER_GONE);
         }
-        usual(panic);
+        previous(panic);
     }));
 }
 

@@ -14,19 +14,19 @@ use std::io::{BufRead, stdin};
 use tokio::sync::mpsc::{Receiver, channel};
 
 /// The maximum number of input lines per batch.
-const LINES: usize = 1000;
+const MAX_BATCH_LINES: usize = 1000;
 
 /// The maximum number of consecutive reads without progress. Each waits a second, and stores remind leaders of
 /// undecided entries within ten seconds.
-const WAITS: u32 = 12;
+const MAX_IDLE_READS: u32 = 12;
 
 /// Runs the subcommand.
 pub fn run(args: &Log, protocols: &Protocols) -> Result {
-    runtime()?.block_on(carry_out(&args.verb, protocols))
+    runtime()?.block_on(execute(&args.command, protocols))
 }
 
-async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
-    match verb {
+async fn execute(command: &LogCommand, protocols: &Protocols) -> Result {
+    match command {
         LogCommand::Append { name, records, epoch } => {
             let deployment = deployment(name, protocols)?;
             let logs = connect_to(&deployment).await?;
@@ -39,7 +39,7 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
             while let Some(line) = if left.is_some() { left.take() } else { lines.recv().await } {
                 let mut batch = vec![line?];
                 let mut bytes = batch[0].len();
-                while batch.len() < LINES
+                while batch.len() < MAX_BATCH_LINES
                     && let Ok(line) = lines.try_recv()
                 {
                     bytes += line.as_ref().map_or(0, |line| line.len() + 1);
@@ -60,7 +60,7 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
                 let page = logs.read(&name.log, next, end.is_ok()).await.map_err(failed)?;
                 print_page(&name.log, next, &page, *format)?;
                 waits = if page.next == next { waits + 1 } else { 0 };
-                if waits > if end.is_ok() { WAITS } else { 0 } {
+                if waits > if end.is_ok() { MAX_IDLE_READS } else { 0 } {
                     let why = end.map_or_else(
                         |why| why.to_string(),
                         |_| "no leader has confirmed what is committed there; see `anabranch status`".into(),
@@ -140,11 +140,11 @@ fn failed(error: LogError) -> anyhow::Error {
 
 /// Reads the lines of standard input on a separate thread, so that waiting for input does not stall the client.
 fn lines() -> Receiver<Result<Bytes>> {
-    let (give, lines) = channel(LINES);
+    let (sender, lines) = channel(MAX_BATCH_LINES);
     std::thread::spawn(move || {
         for line in stdin().lock().split(b'\n') {
             let line = line.map(Bytes::from).context("standard input");
-            if give.blocking_send(line).is_err() {
+            if sender.blocking_send(line).is_err() {
                 break;
             }
         }

@@ -17,43 +17,45 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 /// How long nodes may take to learn of a change.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Added to an error if a node cannot be removed after other nodes of its instance already were.
-const HALF_GONE: &str = "\n  \
+const PARTLY_REMOVED: &str = "\n  \
     note: part of its instance was already removed, so `deploy` may not start the rest: start the stopped nodes \
     with `anabranch node`, then run this command again";
 
 /// Runs the subcommand.
 pub fn run(args: &Member, protocols: &Protocols) -> Result {
-    let (MemberCommand::Add { who, .. } | MemberCommand::Remove { who } | MemberCommand::Move { who, .. }) =
-        &args.verb;
-    let (protocol, deployment) = running(&who.deployment, protocols)?;
+    let (MemberCommand::Add { member, .. }
+    | MemberCommand::Remove { member }
+    | MemberCommand::Move { member, .. }) = &args.command;
+    let (protocol, deployment) = running(&member.deployment, protocols)?;
     // A change without an address applies to all nodes of an instance, which may be named as a whole.
     let is_whole =
-        matches!(args.verb, MemberCommand::Add { address: None, .. } | MemberCommand::Remove { .. });
+        matches!(args.command, MemberCommand::Add { address: None, .. } | MemberCommand::Remove { .. });
     let first =
-        Some(format!("{}.0", who.node)).filter(|first| is_whole && deployment.find_seat(first).is_some());
-    let node =
-        nodes(&deployment, Some(first.as_ref().unwrap_or(&who.node))).map_err(|error| match args.verb {
+        Some(format!("{}.0", member.node)).filter(|first| is_whole && deployment.find_node(first).is_some());
+    let node = nodes(&deployment, Some(first.as_ref().unwrap_or(&member.node))).map_err(
+        |error| match args.command {
             MemberCommand::Add { .. } => {
                 let help = "a node can join only in a member slot of the deployment file; reserve slots with \
                 `spare` there, or with `--spare` when creating a `kv` store";
                 with_help(error, help)
             }
             _ => error,
-        })?[0];
+        },
+    )?[0];
     let mut survey = Survey::take(protocol, &deployment);
     let deployment = survey.deployment().clone();
     // The protocol sees an instance as one member, so all its parts and partitions join and leave together. Each of
     // them can move separately.
-    let change_of = |one: NodeIndex| match &args.verb {
+    let change_of = |one: NodeIndex| match &args.command {
         MemberCommand::Add { address: Some(address), .. } if one == node => resolve(address).map(Change::Add),
         MemberCommand::Add { .. } => in_file(&deployment, one).map(Change::Add),
         MemberCommand::Remove { .. } => Ok(Change::Remove),
         MemberCommand::Move { address, .. } => resolve(address).map(Change::Move),
     };
-    let all = match args.verb {
+    let all = match args.command {
         MemberCommand::Move { .. } => vec![node],
         _ => survey.instance(node),
     };
@@ -62,13 +64,13 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         error => anyhow!("{}: {error}{note}", deployment.node_name(one)),
     };
     // Break a circular dependency: the node cannot start before the move, and a normal move needs a running node.
-    if let MemberCommand::Move { address, old_is_gone: true, .. } = &args.verb
+    if let MemberCommand::Move { address, old_is_gone: true, .. } = &args.command
         && deployment.storage.is_some()
         && survey.is_stopped()
     {
-        let (name, address) = (&who.node, resolve(address)?);
+        let (name, address) = (&member.node, resolve(address)?);
         survey.move_offline(node, address).map_err(|error| failed(node, error, ""))?;
-        match who.format {
+        match member.format {
             Format::Json => println!("{}", json!({ "node": name, "address": address, "late": [] })),
             Format::Text => println!(
                 "{name} can start at {address}, and will then notify the other nodes: write the new address into all deployment files"
@@ -76,46 +78,48 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         }
         return Ok(Exit::Ok);
     }
-    if matches!(args.verb, MemberCommand::Remove { .. }) {
+    if matches!(args.command, MemberCommand::Remove { .. }) {
         survey.watch();
     }
     // Check every step before making any change.
     let mut steps = Vec::new();
     for &one in &all {
         let change = change_of(one)?;
-        let is_begun = change == Change::Remove
+        let is_partly_done = change == Change::Remove
             && all.iter().any(|&other| other != one && survey.is_done(other, change));
         survey
             .check(one, change)
-            .map_err(|error| failed(one, error, if is_begun { HALF_GONE } else { "" }))?;
+            .map_err(|error| failed(one, error, if is_partly_done { PARTLY_REMOVED } else { "" }))?;
         steps.push((one, change, outcome(&survey, one, change)));
     }
     check_one_network(&deployment, &steps)?;
-    let (wanted, mut uncounted, mut note) = (change_of(node)?, false, "");
+    let (requested, mut has_no_voters, mut note) = (change_of(node)?, false, "");
     let mut members = None;
-    if wanted == Change::Remove {
-        members = count(protocol, &deployment, node, false)?;
-        uncounted = members.is_none();
-        if !uncounted {
+    if requested == Change::Remove {
+        members = set_voting(protocol, &deployment, node, false)?;
+        has_no_voters = members.is_none();
+        if !has_no_voters {
             note = "\n  \
                 note: the node is no longer a voting member: run this command again to finish, or `member add` \
                 to restore its vote";
             survey = Survey::take(protocol, &deployment);
         }
     }
-    if matches!(args.verb, MemberCommand::Move { old_is_gone: false, .. }) && !survey.is_done(node, wanted) {
+    if matches!(args.command, MemberCommand::Move { old_is_gone: false, .. })
+        && !survey.is_done(node, requested)
+    {
         survey.check_move_is_fenced(node).map_err(|error| failed(node, error, ""))?;
     }
     let (mut survey, mut late) = (Some(survey), Vec::<NodeIndex>::new());
     for &(one, change, _) in &steps {
         let survey = survey.take().unwrap_or_else(|| Survey::take(protocol, &deployment));
         late.retain(|other| !survey.share_shard(one, *other));
-        late.extend(survey.change(one, change, PATIENCE).map_err(|error| failed(one, error, note))?);
+        late.extend(survey.change(one, change, TIMEOUT).map_err(|error| failed(one, error, note))?);
         if change == Change::Remove {
-            note = HALF_GONE;
+            note = PARTLY_REMOVED;
         }
     }
-    if let Change::Add(_) = wanted {
+    if let Change::Add(_) = requested {
         let all: Vec<NodeIndex> = steps.iter().map(|(one, ..)| *one).collect();
         let now = admit(protocol, &deployment, node, &all)?;
         for (one, change, text) in steps.iter_mut().filter(|(one, ..)| now.runs(*one)) {
@@ -130,13 +134,13 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
             Change::Add(at) | Change::Move(at) => Some(at),
             Change::Remove => None,
         };
-        match who.format {
+        match member.format {
             Format::Json => println!("{}", json!({ "node": name, "address": address, "late": late })),
             Format::Text => println!("{name} {text}"),
         }
     }
-    if matches!(who.format, Format::Text) {
-        if uncounted {
+    if matches!(member.format, Format::Text) {
+        if has_no_voters {
             println!(
                 "the protocol treats the removed node as down: anything that needs all nodes of its role fails \
                  or waits until `member add` fills the member slot"
@@ -181,13 +185,13 @@ fn admit(
     node: NodeIndex,
     instance: &[NodeIndex],
 ) -> Result<Survey<'static>> {
-    let role = deployment.layout().seat(node).expect("a node of the layout").role;
-    let until = Instant::now() + PATIENCE;
+    let role = deployment.layout().position(node).expect("a node of the layout").role;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let survey = Survey::take(protocol, deployment);
-        let counted = membership(protocol, role).is_some();
-        let Some(away) = instance.iter().find(|one| counted && !survey.runs(**one)) else {
-            return count(protocol, deployment, node, true).map(|_| survey);
+        let has_voters = membership(protocol, role).is_some();
+        let Some(stopped) = instance.iter().find(|one| has_voters && !survey.runs(**one)) else {
+            return set_voting(protocol, deployment, node, true).map(|_| survey);
         };
         if Instant::now() >= until {
             bail!(
@@ -195,8 +199,8 @@ fn admit(
                  help: start the node, then run this command again. If the slot was used before, run `anabranch \
                  replace` first. To fix a wrong address, run `member move` and then `replace`",
                 deployment.node_name(node),
-                deployment.node_name(*away),
-                in_file(survey.deployment(), *away).map_or(String::new(), |at| format!(" at {at}"))
+                deployment.node_name(*stopped),
+                in_file(survey.deployment(), *stopped).map_or(String::new(), |at| format!(" at {at}"))
             );
         }
         std::thread::sleep(Duration::from_millis(100));
@@ -226,7 +230,7 @@ fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
 
 /// Adds the instance of `node` to the voting members, or removes it. Returns the role's new number of voting members,
 /// or `None` if the protocol does not track them.
-fn count(
+fn set_voting(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
@@ -253,11 +257,11 @@ pub fn members(
     node: NodeIndex,
     joins: Option<bool>,
 ) -> Result<Option<Vec<u32>>> {
-    let seat = deployment.layout().seat(node).expect("a node of the layout");
-    let role = protocol.role_infos()[usize::from(seat.role)].whole.unwrap_or(seat.role);
+    let position = deployment.layout().position(node).expect("a node of the layout");
+    let role = protocol.role_infos()[usize::from(position.role)].whole.unwrap_or(position.role);
     let list = Schema::List(Box::new(Schema::Addr(role)));
     let Some(request) = membership(protocol, role) else { return Ok(None) };
-    let own = joins.map(|_| Value::Addr(role, seat.instance));
+    let own = joins.map(|_| Value::Addr(role, position.instance));
     let arguments = |shard: u32| {
         let argument = |(_, schema): &(&str, Schema)| match schema {
             Schema::Bool => Value::Bool(joins.unwrap_or(true)),
@@ -269,20 +273,20 @@ pub fn members(
     let shards = shards(protocol, &deployment.layout());
     let home = shard_of(node, shards);
     let others = (0..shards).filter(|shard| joins.is_some() && *shard != home);
-    let patience = if joins.is_some() { 2 * PATIENCE } else { PATIENCE };
-    let answer = runtime()?.block_on(async {
+    let timeout = if joins.is_some() { 2 * TIMEOUT } else { TIMEOUT };
+    let response = runtime()?.block_on(async {
         let client = Client::connect(protocol, deployment).await?;
-        let (client, mut answer) = (client.with_timeout(patience), Value::Unit);
+        let (client, mut response) = (client.with_timeout(timeout), Value::Unit);
         for shard in others.chain([home]) {
             let place = if shards > 1 { format!("in shard {shard}, ") } else { String::new() };
-            answer = client.call(request.name, &arguments(shard)).await.map_err(|error| match error {
+            response = client.call(request.name, &arguments(shard)).await.map_err(|error| match error {
                 CallError::Refused(Value::Str(why)) => anyhow!("{place}{why}"),
                 error => anyhow!("{place}{error}"),
             })?;
         }
-        anyhow::Ok(answer)
+        anyhow::Ok(response)
     })?;
-    Ok(Some(instances(&answer, role)))
+    Ok(Some(instances(&response, role)))
 }
 
 /// The instances of `role` whose addresses occur in `value`.

@@ -27,26 +27,26 @@ use std::fmt::Display;
 pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let mut locked = Vec::new();
-    for seat in selected_seats(args, &deployment)? {
-        locked.push((seat, lock(&deployment, seat)?));
+    for position in selected_positions(args, &deployment)? {
+        locked.push((position, lock(&deployment, position)?));
     }
 
     let mut prepared = Vec::new();
-    for (seat, mut disk) in locked {
-        let found = format2::read(&mut disk).with_context(|| deployment.seat_name(seat))?;
+    for (position, mut disk) in locked {
+        let found = format2::read(&mut disk).with_context(|| deployment.seat_name(position))?;
         let converted = match found {
-            Found::Empty => return Err(no_data(&deployment, seat)),
+            Found::Empty => return Err(no_data(&deployment, position)),
             Found::Current => None,
-            Found::Format2(owner, old) => Some(prepare(args, protocol, &deployment, seat, &owner, &old)?),
+            Found::Format2(owner, old) => Some(prepare(args, protocol, &deployment, position, &owner, &old)?),
         };
-        prepared.push((seat, disk, converted));
+        prepared.push((position, disk, converted));
     }
 
-    for (seat, disk, converted) in &mut prepared {
-        let node = deployment.seat_name(*seat);
+    for (position, disk, converted) in &mut prepared {
+        let node = deployment.seat_name(*position);
         let Some(contents) = converted else {
             // An interrupted run may have left its last rename unsynced.
-            disk.sync_dir().with_context(|| deployment.seat_name(*seat))?;
+            disk.sync_dir().with_context(|| deployment.seat_name(*position))?;
             print_line(&format!("{node}: already has the current format"));
             continue;
         };
@@ -54,31 +54,31 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
             deployment: deployment.name.clone(),
             protocol: protocol.name().to_string(),
             node: node.clone(),
-            catalog: Catalog::of(protocol, seat.role).encode(),
+            catalog: Catalog::of(protocol, position.role).encode(),
         };
         format2::install(disk, &identity, contents).with_context(|| node.clone()).map_err(|error| {
             with_help(error, "fix the cause and run this command again; the format 2 files are intact")
         })?;
         let snapshot = if contents.snapshot.is_some() { "a snapshot and " } else { "" };
         let records = count(contents.records.len(), "WAL record");
-        let backup = deployment.node_dir(*seat).join(format!("*{BACKUP_SUFFIX}"));
+        let backup = deployment.node_dir(*position).join(format!("*{BACKUP_SUFFIX}"));
         print_line(&format!("{node}: migrated {snapshot}{records}; backup: {}", backup.display()));
     }
     Ok(Exit::Ok)
 }
 
-fn failure(deployment: &Deployment, seat: NodePosition, message: impl Display) -> anyhow::Error {
-    anyhow!("{}: {message}", deployment.seat_name(seat))
+fn failure(deployment: &Deployment, position: NodePosition, message: impl Display) -> anyhow::Error {
+    anyhow!("{}: {message}", deployment.seat_name(position))
 }
 
-fn no_data(deployment: &Deployment, seat: NodePosition) -> anyhow::Error {
+fn no_data(deployment: &Deployment, position: NodePosition) -> anyhow::Error {
     let help = "use the deployment file that wrote the data, with the same instances and partitions; if this node's \
                 data is on another machine, name the nodes of this one: `anabranch migrate DEPLOYMENT.toml NODE...`";
-    let directory = deployment.node_dir(seat);
-    failure(deployment, seat, format!("there is no data in {}\n  help: {help}", directory.display()))
+    let directory = deployment.node_dir(position);
+    failure(deployment, position, format!("there is no data in {}\n  help: {help}", directory.display()))
 }
 
-fn selected_seats(args: &Migrate, deployment: &Deployment) -> Result<Vec<NodePosition>> {
+fn selected_positions(args: &Migrate, deployment: &Deployment) -> Result<Vec<NodePosition>> {
     let mut selected = if args.nodes.is_empty() { nodes(deployment, None)? } else { Vec::new() };
     for name in &args.nodes {
         selected.extend(nodes(deployment, Some(name.as_str()))?);
@@ -86,18 +86,18 @@ fn selected_seats(args: &Migrate, deployment: &Deployment) -> Result<Vec<NodePos
     selected.sort_unstable();
     selected.dedup();
     let layout = deployment.layout();
-    Ok(selected.into_iter().filter_map(|node| layout.seat(node)).collect())
+    Ok(selected.into_iter().filter_map(|node| layout.position(node)).collect())
 }
 
 /// Opens a data directory. Running nodes of both formats hold the lock that this takes.
-fn lock(deployment: &Deployment, seat: NodePosition) -> Result<FsDisk> {
-    let directory = deployment.node_dir(seat);
+fn lock(deployment: &Deployment, position: NodePosition) -> Result<FsDisk> {
+    let directory = deployment.node_dir(position);
     if !directory.is_dir() {
-        return Err(no_data(deployment, seat));
+        return Err(no_data(deployment, position));
     }
     FsDisk::open(&directory).map_err(|error| {
         let help = if error.op == "lock" { "\n  help: stop all nodes and their supervisor" } else { "" };
-        failure(deployment, seat, format!("{error}{help}"))
+        failure(deployment, position, format!("{error}{help}"))
     })
 }
 
@@ -106,30 +106,30 @@ fn prepare(
     args: &Migrate,
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: NodePosition,
+    position: NodePosition,
     owner: &Owner,
     old: &Contents,
 ) -> Result<Contents> {
-    if owner.protocol != protocol.name() || owner.seat != seat {
-        let NodePosition { role, instance, partition } = owner.seat;
+    if owner.protocol != protocol.name() || owner.position != position {
+        let NodePosition { role, instance, partition } = owner.position;
         let message = format!(
             "{} belongs to another node: protocol `{}`, role {role}, instance {instance}, partition {partition}\n  \
              help: use the deployment file that wrote the data, and keep the order of the roles",
-            deployment.node_dir(seat).display(),
+            deployment.node_dir(position).display(),
             owner.protocol
         );
-        return Err(failure(deployment, seat, message));
+        return Err(failure(deployment, position, message));
     }
     check_deployment(deployment)?;
     let relations = match library_relations(protocol, deployment, owner)? {
         Some(relations) => relations,
         None => user_relations(args, protocol, deployment, owner)?,
     };
-    let role = protocol.roles()[usize::from(seat.role)];
-    let new = convert::convert(role, &relations, old).with_context(|| deployment.seat_name(seat))?;
-    let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), seat) };
+    let role = protocol.roles()[usize::from(position.role)];
+    let new = convert::convert(role, &relations, old).with_context(|| deployment.seat_name(position))?;
+    let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), position) };
     convert::replay(protocol.node(setup).as_mut(), &new).with_context(|| {
-        format!("{}: this program cannot recover from the converted data", deployment.seat_name(seat))
+        format!("{}: this program cannot recover from the converted data", deployment.seat_name(position))
     })?;
     Ok(new)
 }
@@ -149,7 +149,7 @@ fn check_deployment(deployment: &Deployment) -> Result<()> {
     };
     for entry in std::fs::read_dir(&deployment.data_dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if is_node_name(&name) && deployment.find_seat(&name).is_none() {
+        if is_node_name(&name) && deployment.find_node(&name).is_none() {
             let path = entry.path();
             let message = format!("{} is not a node of this deployment\n  help: {help}", path.display());
             return Err(usage(message));
@@ -159,12 +159,12 @@ fn check_deployment(deployment: &Deployment) -> Result<()> {
     let is_local =
         deployment.roles.iter().flat_map(|role| &role.addresses).all(|address| address.ip().is_loopback());
     let layout = deployment.layout();
-    let mut seats = nodes(deployment, None)?.into_iter().filter_map(|node| layout.seat(node));
-    if let Some(seat) = seats.find(|seat| is_local && !deployment.node_dir(*seat).is_dir()) {
+    let mut positions = nodes(deployment, None)?.into_iter().filter_map(|node| layout.position(node));
+    if let Some(position) = positions.find(|position| is_local && !deployment.node_dir(*position).is_dir()) {
         return Err(usage(format!(
             "{} does not exist, so this deployment may have more nodes than the one that wrote the data\n  \
              help: {help}; if this node has lost its disk, create the directory empty and name the other nodes",
-            deployment.node_dir(seat).display()
+            deployment.node_dir(position).display()
         )));
     }
     Ok(())
@@ -194,7 +194,7 @@ fn user_relations(
         )));
     }
     check_supported(protocol, deployment)?;
-    let mut relations = Relation::all(protocol, owner.seat.role);
+    let mut relations = Relation::all(protocol, owner.position.role);
     if owner.fingerprint == protocol.fingerprint() {
         relations.iter_mut().for_each(|relation| relation.derive_tag(protocol));
     }
@@ -203,7 +203,7 @@ fn user_relations(
             let help = "write it as in `--tag leader.next=8`";
             usage(format!("`--tag {text}` names no durable relation and tag\n  help: {help}"))
         })?;
-        if role == owner.seat.role
+        if role == owner.position.role
             && let Some(relation) = relations.iter_mut().find(|relation| relation.name == name)
         {
             relation.tag = Some(tag);

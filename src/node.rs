@@ -16,13 +16,13 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
     let (Some(file), Some(name)) = (&args.deployment, &args.node) else { launched(protocols) };
     let (protocol, deployment) = load(file, protocols)?;
     let index = nodes(&deployment, Some(name))?[0];
-    let seat = deployment.layout().seat(index).expect("an index of this layout");
+    let position = deployment.layout().position(index).expect("an index of this layout");
     // Kubernetes cannot run `init` on a volume before its pod, so at the first installation its pods get a deadline.
     let deadline = std::env::var("ANABRANCH_INIT_UNTIL").ok().and_then(|seconds| seconds.parse().ok());
     if deadline.is_some_and(|seconds| UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() < seconds)) {
         anabranch::found(protocol, &deployment, &[index])?;
     }
-    let exited = launch::run_node(shared(protocol), &deployment, seat, args.listen);
+    let exited = launch::run_node(shared(protocol), &deployment, position, args.listen);
     logs::flush();
     match exited? {
         anabranch::Exit::Stopped => Ok(Exit::Ok),

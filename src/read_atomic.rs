@@ -72,16 +72,16 @@ pub fn run(args: &ReadAtomic) -> Result {
     }
     // Bind first, so that a second copy of this command fails before it takes the storage over from the first.
     let listener = runtime.block_on(listen(args.http))?;
-    let (service, me) = (start()?, me());
+    let (service, marker_value) = (start()?, marker_value());
     let versions = Some(service.versions().clone());
     runtime.block_on(async {
         tokio::select! {
             ended = serve(listener, &access, service.deployment(), versions) => {
                 // Ignore errors: removing the marker only saves an export a few seconds.
-                let _ = storage.remove(vec![mark()]).await;
+                let _ = storage.remove(vec![marker_key()]).await;
                 ended
             }
-            why = replaced(storage.as_ref(), &me, true) => Err(anyhow!(why)),
+            why = wait_for_takeover(storage.as_ref(), &marker_value, true) => Err(anyhow!(why)),
         }
     })
 }
@@ -92,7 +92,7 @@ fn storage_url(args: &ReadAtomic) -> String {
 }
 
 /// How often a process checks whether another process serves its storage.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serves the HTTP API for the nodes of a deployment, and reconnects if they restart at other addresses.
 async fn join(address: SocketAddr, access: &Access, file: &Path) -> Result {
@@ -101,7 +101,7 @@ async fn join(address: SocketAddr, access: &Access, file: &Path) -> Result {
     // Switch only to nodes that respond. Between two runs of `deploy` there may be no addresses, and an edited file may
     // name nodes that are not running.
     let other = async |than: &Deployment| loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if let Ok(now) = deployed()
             && now.addresses() != than.addresses()
             && Client::connect(&now).await.is_ok()
@@ -133,37 +133,37 @@ async fn serve(
     print_line(&format!("serving transactions at {}://{address}/; Ctrl-C stops it", access.scheme()));
     tokio::select! {
         () = http::serve_with(listener, access.clone(), client, versions) => {}
-        () = stop.come() => {}
+        () = stop.received() => {}
     }
     Ok(Exit::Ok)
 }
 
 /// The storage key of the marker that says which process serves the storage.
-fn mark() -> String {
+fn marker_key() -> String {
     format!("{OWN}server")
 }
 
 /// The marker value that identifies this process.
-fn me() -> Bytes {
+fn marker_value() -> Bytes {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("{} {}", std::process::id(), since.as_nanos()).into()
 }
 
 async fn is_served(storage: &dyn Storage) -> Result<bool> {
-    Ok(storage.read(vec![mark()]).await?.into_iter().flatten().next().is_some())
+    Ok(storage.read(vec![marker_key()]).await?.into_iter().flatten().next().is_some())
 }
 
 async fn export(storage: Arc<dyn Storage>) -> Result {
-    let (me, versions) = (me(), Versions::new(storage.clone(), 0));
+    let (marker_value, versions) = (marker_value(), Versions::new(storage.clone(), 0));
     let served = is_served(storage.as_ref()).await?;
     let exported = async {
         if served {
-            // The serving process checks the marker only every `LOOK`, and may have commits in flight.
+            // The serving process checks the marker only every `POLL_INTERVAL`, and may have commits in flight.
             println!(
                 "waiting {} s for any process that still serves this storage to exit",
-                3 * LOOK.as_secs()
+                3 * POLL_INTERVAL.as_secs()
             );
-            tokio::time::sleep(3 * LOOK).await;
+            tokio::time::sleep(3 * POLL_INTERVAL).await;
         }
         versions.export().await
     };
@@ -173,12 +173,12 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     let exported = tokio::select! {
         keys = exported => keys,
         // Do not treat a missing marker as a takeover: the export removes it when it finishes.
-        _ = replaced(storage.as_ref(), &me, false) => return Err(incomplete(anyhow!(
+        _ = wait_for_takeover(storage.as_ref(), &marker_value, false) => return Err(incomplete(anyhow!(
             "another process is now serving or exporting this storage\n  help: stop the supervisor that restarts the service"
         ))),
     };
     // This process serves no clients, so the next process need not wait for it.
-    let removed = storage.remove(vec![mark()]).await;
+    let removed = storage.remove(vec![marker_key()]).await;
     anabranch::logs::flush();
     let keys = exported.map_err(|error| incomplete(error.into()))?;
     println!("exported {keys} keys: each has its newest value");
@@ -196,14 +196,14 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
 /// Two services would see each other's commits late, and each would delete versions that the other still reads, so the
 /// newer one wins. With `missed`, also returns if the marker disappears, because the storage then no longer matches
 /// these nodes' state.
-async fn replaced(storage: &dyn Storage, me: &Bytes, missed: bool) -> &'static str {
-    while storage.write(vec![(mark(), me.clone())]).await.is_err() {
-        tokio::time::sleep(LOOK).await;
+async fn wait_for_takeover(storage: &dyn Storage, marker_value: &Bytes, missed: bool) -> &'static str {
+    while storage.write(vec![(marker_key(), marker_value.clone())]).await.is_err() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     loop {
-        tokio::time::sleep(LOOK).await;
-        match storage.read(vec![mark()]).await.map(|mut values| values.pop().flatten()) {
-            Ok(Some(other)) if other != *me => {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match storage.read(vec![marker_key()]).await.map(|mut values| values.pop().flatten()) {
+            Ok(Some(other)) if other != *marker_value => {
                 return "exiting: another process is now serving or exporting this storage\n  \
                     help: to run nodes on several machines, use a deployment: see docs/read-atomic.md";
             }
@@ -218,22 +218,22 @@ async fn replaced(storage: &dyn Storage, me: &Bytes, missed: bool) -> &'static s
 }
 
 /// The timeout for a status request. Even a service whose storage hangs responds sooner.
-const ANSWER: Duration = Duration::from_secs(15);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Fetches the statistics that the service returns for `GET /`.
 async fn figures(service: &Endpoint) -> Result<BTreeMap<String, u64>> {
     let help = "pass the service's address with --http, or with --url if it serves TLS";
-    let Ok(response) = tokio::time::timeout(ANSWER, service.get(1 << 20)).await else {
-        bail!("no response within {ANSWER:?}")
+    let Ok(response) = tokio::time::timeout(STATUS_TIMEOUT, service.get(1 << 20)).await else {
+        bail!("no response within {STATUS_TIMEOUT:?}")
     };
     let response = response.map_err(|error| with_help(error, help))?;
     let body = String::from_utf8_lossy(response.body()).into_owned();
-    let said = service.quote(&response, &body);
+    let quoted = service.quote(&response, &body);
     if response.status() != 200 {
-        bail!("status {}: {said}", response.status());
+        bail!("status {}: {quoted}", response.status());
     }
     if !body.starts_with("commits ") {
-        bail!("{said}\n  help: {help}");
+        bail!("{quoted}\n  help: {help}");
     }
     let line =
         |line: &str| line.split_once(' ').and_then(|(name, n)| Some((name.to_string(), n.parse().ok()?)));
@@ -333,8 +333,8 @@ async fn compare(
     let plain = count(&AccessPath::Plain(Arc::new(Retrying::new(storage))), &load).await?;
 
     let client = service.client().await?;
-    let way = AccessPath::Shim(client.clone());
-    let (shim, allowed) = allowed(service, &way, &load).await?;
+    let path = AccessPath::Shim(client.clone());
+    let (shim, allowed) = allowed(service, &path, &load).await?;
     let rows = [
         table::row(["", "missed own", "fractured", "", "median", "p99"]),
         table::row(["", "writes", "reads", "retries", "ms", "ms"]),
@@ -347,7 +347,7 @@ async fn compare(
         f64::from(shim.transactions) / shim.lasted.as_secs_f64(),
         if args.nodes == 1 { "one node".into() } else { format!("{} nodes", args.nodes) },
     );
-    let mut wrong = shim.own + shim.fractured;
+    let mut anomalies = shim.own + shim.fractured;
     if args.seconds > 0 {
         // Each row is printed when it has been measured, so the widths are fixed.
         println!(
@@ -357,9 +357,9 @@ async fn compare(
     }
     let began = Instant::now();
     while began.elapsed().as_secs() < args.seconds {
-        let counted = count(&way, &load).await?;
+        let counted = count(&path, &load).await?;
         let figures = client.stats().await?;
-        wrong += counted.own + counted.fractured;
+        anomalies += counted.own + counted.fractured;
         println!(
             "{:>6} s {:>10.0} {:>12} {:>12} {:>12} {:>8} MiB {:>8} MiB",
             began.elapsed().as_secs(),
@@ -371,7 +371,7 @@ async fn compare(
             file(&storage_url(args)) >> 20,
         );
     }
-    Ok(if wrong == 0 { Exit::Ok } else { Exit::Violation })
+    Ok(if anomalies == 0 { Exit::Ok } else { Exit::Violation })
 }
 
 /// The path in a `file:` storage URL.

@@ -22,15 +22,15 @@ use std::time::{Duration, Instant};
 pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let index = nodes(&deployment, Some(&args.node))?[0];
-    let seat = deployment.layout().seat(index).expect("an index of this layout");
+    let position = deployment.layout().position(index).expect("an index of this layout");
     // Check that the node has durable state before telling the user to stop other nodes.
     let group = fate_of(&protocol.role_infos(), &deployment.layout(), index).into_iter();
-    has_disk(protocol, &deployment, seat).map_err(|error| {
-        let mut seats = group.clone().filter_map(|node| deployment.layout().seat(node));
-        let keeper = seats
-            .find(|seat| has_disk(protocol, &deployment, *seat).is_ok())
-            .map(|seat| deployment.seat_name(seat));
-        let help = keeper.map(|name| {
+    has_disk(protocol, &deployment, position).map_err(|error| {
+        let mut positions = group.clone().filter_map(|node| deployment.layout().position(node));
+        let durable_node = positions
+            .find(|position| has_disk(protocol, &deployment, *position).is_ok())
+            .map(|position| deployment.seat_name(position));
+        let help = durable_node.map(|name| {
             format!("\n  help: to restart the whole instance with empty state, replace {name}, which has durable state")
         });
         usage(format!("{error}{}", help.unwrap_or_default()))
@@ -65,7 +65,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         return Err(without_certificate(&name, why));
     }
     if !args.force
-        && let Some((why, first)) = hindrance(protocol, &mut survey, index, members.unwrap_or(Ok(None)))
+        && let Some((why, first)) = obstacle(protocol, &mut survey, index, members.unwrap_or(Ok(None)))
     {
         bail!(
             "{name} was not replaced, because {why}\n  \
@@ -73,9 +73,10 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
              data directory, or first {first}. If the data directory is definitely lost, pass `--force`"
         );
     }
-    let (here, elsewhere) = durable_members(protocol, &deployment, seat);
-    let elsewhere: Vec<String> = elsewhere.into_iter().map(|seat| deployment.seat_name(seat)).collect();
-    let intact = here.into_iter().filter(|other| *other != seat && has_state(&deployment, *other));
+    let (here, elsewhere) = durable_members(protocol, &deployment, position);
+    let elsewhere: Vec<String> =
+        elsewhere.into_iter().map(|position| deployment.seat_name(position)).collect();
+    let intact = here.into_iter().filter(|other| *other != position && has_state(&deployment, *other));
     let intact = Vec::from_iter(intact.map(|other| deployment.seat_name(other)).chain(elsewhere.clone()));
     if !args.force && !intact.is_empty() {
         bail!(
@@ -85,7 +86,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
             intact.join(", ")
         );
     }
-    let kept = replace(protocol, &deployment, seat).with_context(|| format!("{name}"))?;
+    let kept = replace(protocol, &deployment, position).with_context(|| format!("{name}"))?;
     let together = replaced_together(protocol, &deployment, index);
     let (with, others): (Vec<_>, Vec<_>) =
         group.filter(|other| *other != index).partition(|other| together.contains(other));
@@ -153,22 +154,22 @@ fn check_host(file: &Path, deployment: &Deployment, node: NodeIndex) -> Result<(
 
 /// Why the other nodes may be unable to restore the state of `node`, and how to fix that. `members` are the voting
 /// members, if the protocol tracks them.
-fn hindrance(
+fn obstacle(
     protocol: &'static dyn Protocol,
     survey: &mut Survey,
     node: NodeIndex,
     members: Result<Option<Vec<u32>>>,
 ) -> Option<(String, &'static str)> {
-    let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
-    if survey.is_stopped() && (votes(protocol, seat.role) || has_state(survey.deployment(), seat)) {
+    let position = survey.deployment().layout().position(node).expect("an index of this layout");
+    if survey.is_stopped() && (votes(protocol, position.role) || has_state(survey.deployment(), position)) {
         let why = "no node of this deployment responds, so none can confirm that its state is recoverable";
         return Some((why.into(), "check that this is the right deployment file and start the other nodes"));
     }
     if let Some(why) = survey.uninformed_peer(node) {
         return Some((format!("{why}, and may keep state that the other nodes have discarded"), "fix that"));
     }
-    if survey.deployment().roles[usize::from(seat.role)].instances == 1
-        && has_state(survey.deployment(), seat)
+    if survey.deployment().roles[usize::from(position.role)].instances == 1
+        && has_state(survey.deployment(), position)
     {
         let why = "its data directory is not empty, and its role has no other instance to recover from";
         return Some((why.into(), "find out why it does not start"));

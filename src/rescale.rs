@@ -56,10 +56,13 @@ impl<'a> Task<'a> {
             .keep_foreign_rows(self.args.keep_foreign_rows);
         if self.args.check {
             rescaling.check().map_err(failed)?;
-            self.say("checked", &format!("the data of `{from}` can be converted; nothing was changed"));
+            self.print_outcome(
+                "checked",
+                &format!("the data of `{from}` can be converted; nothing was changed"),
+            );
         } else if self.args.undo {
             rescaling.undo(service).map_err(failed)?;
-            self.say("undone", &format!("`{from}` has its data directories back"));
+            self.print_outcome("undone", &format!("`{from}` has its data directories back"));
         } else {
             // A refused rescale must not change the file, which may belong to another deployment.
             let save =
@@ -69,7 +72,7 @@ impl<'a> Task<'a> {
         Ok(Exit::Ok)
     }
 
-    fn say(&self, outcome: &str, text: &str) {
+    fn print_outcome(&self, outcome: &str, text: &str) {
         match self.args.format {
             Format::Json => println!("{}", json!({ "outcome": outcome })),
             Format::Text => println!("{text}"),

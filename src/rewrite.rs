@@ -26,8 +26,8 @@ pub fn run(args: &Rewrite) -> Result {
             "no plan was given\n  help: give one with `--plan PLAN.toml`, or let `--auto` choose one";
         return Err(usage(message));
     }
-    let wanted = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
-    let original = &Original::read(&args.file, wanted, None)?;
+    let requested = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
+    let original = &Original::read(&args.file, requested, None)?;
     let comparison = Comparison { effort: args.check, seed: args.seed, is_compiled_later: false };
     let show = |derivation: &Derivation| match args.preconditions {
         true => print!("{derivation:#}"),

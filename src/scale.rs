@@ -238,11 +238,11 @@ fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> R
     let mut instances = workload.instances();
     for role in original.base.roles.iter().filter(|role| role.part_of.is_none()).map(|role| &role.name) {
         let deployed = original.deployment.as_ref().and_then(|file| file.number(role, "instances"));
-        if let Some((wanted, deployed)) =
-            instances.get(role).zip(deployed).filter(|(wanted, deployed)| *wanted < deployed)
+        if let Some((requested, deployed)) =
+            instances.get(role).zip(deployed).filter(|(requested, deployed)| *requested < deployed)
         {
             return Err(usage(format!(
-                "the workload has {wanted} instances of `{role}`, but the deployment has {deployed}, and instances are never removed\n  help: remove `instances.{role}` from the workload"
+                "the workload has {requested} instances of `{role}`, but the deployment has {deployed}, and instances are never removed\n  help: remove `instances.{role}` from the workload"
             )));
         }
         if let Some(planned) =

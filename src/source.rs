@@ -54,10 +54,15 @@ fn begins(text: &str, word: &str) -> bool {
     lines.next().and_then(|l| l.split_whitespace().next()) == Some(word)
 }
 
+/// Reads a file that the protocols in the file `importer` import.
+pub fn read_import(importer: &Path, name: &str) -> std::io::Result<String> {
+    read(&importer.with_file_name(name)).map_err(|error| std::io::Error::other(describe(&error)))
+}
+
 /// Parses and checks all protocols in a file. Spans are relative to the start of the file, and imports to its
 /// directory.
 pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
-    let files = |named: &str| read(&path.with_file_name(named)).map_err(|error| describe(&error));
+    let files = |named: &str| read_import(path, named);
     if is_bare(text) {
         return vec![anabranch_lang::driver::parse_str_with(text, &files)];
     }
@@ -66,6 +71,11 @@ pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
 
 /// The protocol that a subcommand works on: the one called `name`, or else the only one in the file.
 pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
+    choose(path, text, name, "--protocol")
+}
+
+/// Like [`one`]. `syntax` is how the subcommand's user names a protocol.
+pub fn choose(path: &Path, text: &str, name: Option<&str>, syntax: &str) -> Result<Protocol> {
     let file = path.display();
     let mut found = Vec::new();
     for outcome in protocols(path, text) {
@@ -91,7 +101,7 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
         (_, 0) => Err(usage(format!("{file} contains no `protocol!` block"))),
         (None, 1) => Ok(found.remove(0)),
         (None, _) => Err(usage(format!(
-            "{file} contains several protocols\n  help: choose one with --protocol: {names}"
+            "{file} contains several protocols\n  help: choose one with {syntax}: {names}"
         ))),
         (Some(name), _) => found.into_iter().find(|p| p.name == name).ok_or_else(|| {
             usage(format!("{file} contains no protocol `{name}`\n  help: it contains {names}"))
@@ -116,7 +126,8 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
 #[cfg(feature = "rewrite")]
 pub fn module_path(file: &Path, text: &str, protocol: &str) -> String {
     let file = std::path::absolute(file).unwrap_or_default().with_extension("");
-    let is_sources = |folder: &&Path| folder.ends_with("src") && folder.with_file_name("Cargo.toml").exists();
+    let is_sources =
+        |directory: &&Path| directory.ends_with("src") && directory.with_file_name("Cargo.toml").exists();
     let within = file.ancestors().find(is_sources).and_then(|src| file.strip_prefix(src).ok());
     let names = within.into_iter().filter(|path| !path.starts_with("bin")).flatten();
     let modules = names.filter(|name| !["lib", "main", "mod"].iter().any(|root| name == root));

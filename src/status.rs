@@ -22,13 +22,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The interval for polling nodes and redrawing the screen.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that has not responded for this long is reported as silent.
 const SILENT: Duration = Duration::from_secs(3);
 /// A node's clock is reported if it differs from this machine's by more than this.
 const SKEW: Duration = Duration::from_secs(60);
 
-type Answer = Result<NodeStats>;
+type Response = Result<NodeStats>;
 
 /// Runs the subcommand.
 pub fn run(args: &Status, protocols: &Protocols) -> Result {
@@ -51,25 +51,28 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    let ((tell, told), moved) = (channel(), Arc::new(Mutex::new(deployment.directory().unwrap_or_default())));
+    let ((sender, receiver), moved) =
+        (channel(), Arc::new(Mutex::new(deployment.directory().unwrap_or_default())));
     // Use a thread per node and address, so that a node that hangs does not delay the output for the others.
     let begin = |node: NodeIndex, at: Option<SocketAddr>| {
-        let (path, tell, moved) = (file_of(&args.deployment), tell.clone(), moved.clone());
-        std::thread::spawn(move || ask(&path, protocol, node, at, &moved, &tell));
-        Seen { name: deployment.node_name(node), at, answer: None, rate: None }
+        let (path, sender, moved) = (file_of(&args.deployment), sender.clone(), moved.clone());
+        std::thread::spawn(move || poll(&path, protocol, node, at, &moved, &sender));
+        LastSeen { name: deployment.node_name(node), at, response: None, rate: None }
     };
-    let mut seen: Vec<Seen> = nodes(&deployment, None)?.into_iter().map(|node| begin(node, None)).collect();
+    let mut seen: Vec<LastSeen> =
+        nodes(&deployment, None)?.into_iter().map(|node| begin(node, None)).collect();
     let directory = || moved.lock().expect("the lock is not poisoned").clone();
     let began = Instant::now();
     let mut out = std::io::stdout();
     loop {
-        let until = Instant::now() + if args.watch { EVERY } else { SILENT };
-        while let Ok((node, at, answer)) = told.recv_timeout(until.saturating_duration_since(Instant::now()))
+        let until = Instant::now() + if args.watch { POLL_INTERVAL } else { SILENT };
+        while let Ok((node, at, response)) =
+            receiver.recv_timeout(until.saturating_duration_since(Instant::now()))
         {
             // Ignore responses from a node's old address, where a process may still be running.
             let node: NodeIndex = node;
             if seen[node.0 as usize].at == at {
-                seen[node.0 as usize].take(answer);
+                seen[node.0 as usize].take(response);
             }
             let directory = directory();
             for (node, seen) in
@@ -82,8 +85,8 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
                 break;
             }
         }
-        let of_some = seen.iter().map(|seen| Running::path_for_subset(&args.deployment, &seen.name));
-        let supervisors = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
+        let subsets = seen.iter().map(|seen| Running::path_for_subset(&args.deployment, &seen.name));
+        let supervisors = subsets.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
         let mut down: BTreeMap<_, _> =
             supervisors.filter(Running::is_live).flat_map(|running| running.down).collect();
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
@@ -103,18 +106,18 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             let gone = |row: &&Row| matches!(row.state, State::Unreachable(_));
             rows.iter().filter(gone).for_each(|row| _ = down.entry(row.name.clone()).or_insert(how.clone()));
         }
-        let troubles = troubles(&rows, &down);
-        let well = is_well(&rows, &troubles);
-        if !well && start.elapsed() < wait {
+        let problems = problems(&rows, &down);
+        let healthy = is_healthy(&rows, &problems);
+        if !healthy && start.elapsed() < wait {
             continue;
         }
-        let troubles = with_nodes_of_instances(troubles, protocol, &deployment);
+        let problems = with_nodes_of_instances(problems, protocol, &deployment);
         if let Some(warning) = without_durability(protocol, &deployment).filter(|_| !args.watch) {
             eprintln!("warning: {warning}");
         }
         let text = match args.format {
-            Format::Json => rows.iter().map(|row| row.json(&troubles)).collect(),
-            Format::Text => screen(protocol.name(), &rows, &troubles),
+            Format::Json => rows.iter().map(|row| row.json(&problems)).collect(),
+            Format::Text => screen(protocol.name(), &rows, &problems),
         };
         // Draw over the previous screen, because clearing it first would flicker.
         let text = match args.watch && args.format == Format::Text && out.is_terminal() {
@@ -123,26 +126,26 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         };
         let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
         if !args.watch || written.is_err() {
-            return Ok(if well { Exit::Ok } else { Exit::Violation });
+            return Ok(if healthy { Exit::Ok } else { Exit::Violation });
         }
     }
 }
 
-/// Polls a node until the receiver of `tell` is dropped, or the node's address is no longer `at` (`None` means the
+/// Polls a node until the receiver of `sender` is dropped, or the node's address is no longer `at` (`None` means the
 /// address in the deployment file). `moved` collects the membership changes that any node has reported.
-fn ask(
+fn poll(
     path: &Path,
     protocol: &'static dyn Protocol,
     node: NodeIndex,
     at: Option<SocketAddr>,
     moved: &Mutex<Directory>,
-    tell: &Sender<(NodeIndex, Option<SocketAddr>, Answer)>,
+    sender: &Sender<(NodeIndex, Option<SocketAddr>, Response)>,
 ) {
     let moved = || moved.lock().expect("the lock is not poisoned");
     let mut control: Option<Control> = None;
     loop {
         let began = Instant::now();
-        let mut query = || -> Answer {
+        let mut query = || -> Response {
             let mut connected = match control.take() {
                 Some(control) => control,
                 None => {
@@ -159,9 +162,9 @@ fn ask(
             control = Some(connected);
             Ok(stats)
         };
-        let answer = query();
-        let pause = if answer.is_ok() { EVERY } else { EVERY / 2 };
-        if tell.send((node, at, answer)).is_err() || moved().address(node.0) != at {
+        let response = query();
+        let pause = if response.is_ok() { POLL_INTERVAL } else { POLL_INTERVAL / 2 };
+        if sender.send((node, at, response)).is_err() || moved().address(node.0) != at {
             return;
         }
         std::thread::sleep(pause.saturating_sub(began.elapsed()));
@@ -169,34 +172,34 @@ fn ask(
 }
 
 /// The latest response of a node.
-struct Seen {
+struct LastSeen {
     name: String,
     /// The address that is polled, if the node has joined or moved.
     at: Option<SocketAddr>,
-    answer: Option<(Instant, Answer)>,
+    response: Option<(Instant, Response)>,
     /// Requests per second between the last two responses.
     rate: Option<u64>,
 }
 
-impl Seen {
+impl LastSeen {
     fn failed(&self) -> bool {
-        matches!(self.answer, Some((_, Err(_))))
+        matches!(self.response, Some((_, Err(_))))
     }
 
-    fn take(&mut self, answer: Answer) {
+    fn take(&mut self, response: Response) {
         let now = Instant::now();
-        self.rate = match (&self.answer, &answer) {
+        self.rate = match (&self.response, &response) {
             (Some((then, Ok(before))), Ok(after)) if before.pid == after.pid => {
                 let requests = after.counters.requests_in.saturating_sub(before.counters.requests_in);
                 Some((requests as f64 / (now - *then).as_secs_f64()).round() as u64)
             }
             _ => None,
         };
-        self.answer = Some((now, answer));
+        self.response = Some((now, response));
     }
 
     fn row(&self, began: Instant) -> Row {
-        let state = match &self.answer {
+        let state = match &self.response {
             Some((at, Ok(stats))) if at.elapsed() < SILENT => State::Up(Box::new(stats.clone())),
             Some((_, Err(error))) => match error.downcast_ref::<QueryError>() {
                 Some(QueryError::Connect(ConnectError::Unreachable { node, reason })) => {
@@ -230,21 +233,22 @@ enum State {
 /// Removes the rows of empty member slots, according to the newest membership that any node knows. If all slots of a
 /// role are empty, the deployment cannot work, so those rows are kept and shown as down.
 fn present(mut rows: Vec<Row>, directory: &Directory) -> Vec<Row> {
-    let absent = (0..).zip(&rows).filter(|(seat, _)| directory.is_absent(*seat));
+    let absent = (0..).zip(&rows).filter(|(slot, _)| directory.is_absent(*slot));
     let absent: BTreeSet<String> = absent.map(|(_, row)| row.name.clone()).collect();
     let role = |row: &Row| row.name.split('.').next().unwrap_or_default().to_string();
-    let staffed: BTreeSet<String> = rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
-    for row in rows.iter_mut().filter(|row| !staffed.contains(&role(row))) {
+    let occupied: BTreeSet<String> =
+        rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
+    for row in rows.iter_mut().filter(|row| !occupied.contains(&role(row))) {
         row.state = State::Down(
             "all member slots of its role are empty: add a node with `anabranch member add`".into(),
         );
     }
-    rows.retain(|row| !absent.contains(&row.name) || !staffed.contains(&role(row)));
+    rows.retain(|row| !absent.contains(&row.name) || !occupied.contains(&role(row)));
     rows
 }
 
 /// Problems, as pairs of node name and description.
-type Troubles = Vec<(String, String)>;
+type Problems = Vec<(String, String)>;
 
 impl Row {
     fn stats(&self) -> Option<&NodeStats> {
@@ -269,12 +273,12 @@ impl Row {
         }
     }
 
-    fn json(&self, troubles: &Troubles) -> String {
-        let troubles: Vec<&str> =
-            troubles.iter().filter(|(node, _)| *node == self.name).map(|(_, text)| text.as_str()).collect();
+    fn json(&self, problems: &Problems) -> String {
+        let problems: Vec<&str> =
+            problems.iter().filter(|(node, _)| *node == self.name).map(|(_, text)| text.as_str()).collect();
         let value = json!({
             "node": self.name, "state": self.word().to_lowercase(), "requests_per_s": self.rate,
-            "troubles": troubles, "stats": self.stats(),
+            "troubles": problems, "stats": self.stats(),
         });
         format!("{value}\n")
     }
@@ -282,8 +286,8 @@ impl Row {
 
 /// Lists each problem once: a node that is down is reported for itself, not for every peer that cannot reach it. `down`
 /// has the exit cause of each node that a supervisor is restarting.
-fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
-    let mut troubles = Vec::new();
+fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
+    let mut problems = Vec::new();
     let hangs =
         |row: &Row| row.stats().is_some_and(|stats| stats.health_problems().iter().any(|t| t.with == DISK));
     for row in rows {
@@ -292,29 +296,29 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
         let awaited = seen
             .max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited))
             .map_or("", PeerStats::outage_consequence);
-        let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
+        let mut report = |text: String| problems.push((row.name.clone(), text + awaited));
         match (&row.state, down.get(&row.name)) {
             // The node may have restarted since, or another program may have its port.
             (State::Down(error), Some(how)) => {
-                say(format!("{error}; it has not been ready since it last exited: {how}"));
+                report(format!("{error}; it has not been ready since it last exited: {how}"));
             }
             (State::Unreachable(_), Some(how)) => {
-                say(format!("it exited, and is being restarted: {how}"));
+                report(format!("it exited, and is being restarted: {how}"));
             }
-            (State::Down(error), None) => say(error.clone()),
+            (State::Down(error), None) => report(error.clone()),
             (State::Unreachable(error), None) => {
-                say(format!("{error}; start the node, or check its supervisor's log output"));
+                report(format!("{error}; start the node, or check its supervisor's log output"));
             }
             // Another program may have the node's port.
             (State::Silent(_), Some(how)) => {
-                say(format!(
+                report(format!(
                     "no response (a disk may hang, or another program may have its port); it has not been ready \
                      since it last exited: {how}"
                 ));
             }
             (State::Silent(since), None) => {
                 let since = time(since.as_millis() as u64);
-                say(format!(
+                report(format!(
                     "no response for {since}: its process is suspended or hangs, perhaps on its disk or \
                      `storage`, or it is partitioned from this machine; if other nodes cannot reach it either, \
                      kill it"
@@ -329,41 +333,42 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
                 let asked = |with: &str| with == REQUESTS && !stats.pressed && !stats.full;
                 let own = stats.health_problems().into_iter();
                 let own = own.filter(|t| !known(&t.with) && !follows(&t.with) && !asked(&t.with));
-                own.for_each(|t| say(t.text));
-                skewed(stats.clock_ms).into_iter().for_each(say);
+                own.for_each(|t| report(t.text));
+                skewed(stats.clock_ms).into_iter().for_each(report);
             }
         }
     }
-    troubles
+    problems
 }
 
 /// Lists the nodes of a scaled instance in the problems that begin with its name, since rules know only instances.
 fn with_nodes_of_instances(
-    mut troubles: Troubles,
+    mut problems: Problems,
     protocol: &dyn Protocol,
     deployment: &Deployment,
-) -> Troubles {
+) -> Problems {
     let instances = crate::target::instances(protocol, deployment);
-    for (node, text) in &mut troubles {
+    for (node, text) in &mut problems {
         let Some((first, rest)) = text.split_once(' ') else { continue };
         let Some(instance) = instances.iter().find(|one| one.name == first && one.nodes.len() > 1) else {
             continue;
         };
         let shards = shards(protocol, &deployment.layout());
-        let shard = deployment.find_seat(node).map(|seat| shard_of(deployment.layout().index(seat), shards));
+        let shard =
+            deployment.find_node(node).map(|position| shard_of(deployment.layout().index(position), shards));
         let nodes = instance.nodes.iter().filter(|node| shard == Some(shard_of(**node, shards)));
         let names = Vec::from_iter(nodes.map(|node| deployment.node_name(*node)));
         *text = format!("{first} ({}) {rest}", names.join(", "));
     }
-    troubles
+    problems
 }
 
 /// Whether all nodes are ready and have no problems. Warnings do not count, because they can persist, and a rolling
 /// upgrade waits for this condition.
-fn is_well(rows: &[Row], troubles: &Troubles) -> bool {
+fn is_healthy(rows: &[Row], problems: &Problems) -> bool {
     let warnings = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.warnings);
     let warns = |text: &String| warnings.clone().any(|raised| raised == text);
-    rows.iter().all(Row::ready) && troubles.iter().all(|(_, text)| warns(text))
+    rows.iter().all(Row::ready) && problems.iter().all(|(_, text)| warns(text))
 }
 
 /// Describes a node's clock skew, if the node reports its clock and the skew exceeds [`SKEW`]. Leases and state
@@ -383,7 +388,7 @@ fn skewed(clock_ms: u64) -> Option<String> {
     })
 }
 
-fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
+fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
     let up: Vec<&NodeStats> = rows.iter().filter_map(Row::stats).collect();
     let versions: BTreeSet<&str> = up.iter().map(|stats| &*stats.version).collect();
     let mixed = versions.len() > 1;
@@ -427,25 +432,25 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
         lines.push(line);
     }
     out += &columns(&lines);
-    if !troubles.is_empty() {
+    if !problems.is_empty() {
         out += "\n";
     }
     // Merge the problems of several nodes that differ only in their duration.
-    let gist = |text: &str| match text
+    let without_duration = |text: &str| match text
         .split_once(" for ")
         .and_then(|(what, rest)| Some((what, rest.split_once(": ")?.1)))
     {
         Some((what, why)) if what.ends_with("out of reach") => format!("{what}{why}"),
         _ => text.to_string(),
     };
-    let mut said: Vec<(String, &str)> = Vec::new();
-    for (node, text) in troubles {
-        match said.iter_mut().find(|(_, before)| gist(before) == gist(text)) {
+    let mut merged: Vec<(String, &str)> = Vec::new();
+    for (node, text) in problems {
+        match merged.iter_mut().find(|(_, before)| without_duration(before) == without_duration(text)) {
             Some((nodes, _)) => *nodes += &format!(", {node}"),
-            None => said.push((node.clone(), text)),
+            None => merged.push((node.clone(), text)),
         }
     }
-    for (nodes, text) in said {
+    for (nodes, text) in merged {
         let each = if nodes.contains(',') && text.starts_with("it") { "each of " } else { "" };
         out += &format!("{each}{nodes}: {text}\n");
     }
@@ -485,10 +490,10 @@ mod tests {
             Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None };
         let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
-        assert!(troubles(&rows, &BTreeMap::new()).is_empty());
+        assert!(problems(&rows, &BTreeMap::new()).is_empty());
         // The last node of a role is still reported.
         let rows = present(vec![up("a.0", &[]), up("b.0", &[])], &Directory::without([1]));
-        assert!(!is_well(&rows, &troubles(&rows, &BTreeMap::new())));
+        assert!(!is_healthy(&rows, &problems(&rows, &BTreeMap::new())));
     }
 
     #[test]
@@ -498,7 +503,7 @@ mod tests {
             (stats.clock_ms, stats.peers[0].awaited) = (1000, true);
         }
         let silent = Row { name: "b.0".into(), state: State::Silent(SILENT), rate: None };
-        let [(_, clock), (_, waits)] = &troubles(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
+        let [(_, clock), (_, waits)] = &problems(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
         assert!(
             clock.contains("days behind")
                 && waits.ends_with("; responses that depend on its last changes wait for it"),
@@ -514,7 +519,7 @@ mod tests {
             panic!("up")
         };
         (asked.peers[0].pressed, asks.pressed) = (true, true);
-        let [(node, text)] = &troubles(&rows, &BTreeMap::new())[..] else { panic!("one") };
+        let [(node, text)] = &problems(&rows, &BTreeMap::new())[..] else { panic!("one") };
         assert!(node == "b.0" && text.contains("b.1 is slow"), "{node}: {text}");
     }
 
@@ -525,21 +530,21 @@ mod tests {
             if let State::Up(stats) = &mut rows[0].state {
                 (stats.warnings, stats.alarms) = (vec!["it grows".into()], alarms.clone());
             }
-            let troubles = troubles(&rows, &BTreeMap::new());
-            assert!(screen("p", &rows, &troubles).contains("a.0: it grows"));
-            assert_eq!(is_well(&rows, &troubles), alarms.is_empty());
+            let problems = problems(&rows, &BTreeMap::new());
+            assert!(screen("p", &rows, &problems).contains("a.0: it grows"));
+            assert_eq!(is_healthy(&rows, &problems), alarms.is_empty());
         }
     }
 
     #[test]
-    fn the_screen_names_each_trouble_once() {
+    fn the_screen_names_each_problem_once() {
         let rows = [
             up("a.0", &[("b.0", true, 3000), ("b.1", false, 0)]),
             up("b.0", &[("a.0", true, 0), ("b.1", false, 0)]),
             Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None },
         ];
         let down = BTreeMap::from([("b.1".to_string(), "no space is left".to_string())]);
-        let text = screen("p", &rows, &troubles(&rows, &down));
+        let text = screen("p", &rows, &problems(&rows, &down));
         let expect = "\
 p: 2 of 3 nodes ready, 140 requests/s, 10 MiB, version 0123456789abcdef
 
@@ -554,7 +559,7 @@ b.1: it exited, and is being restarted: no space is left
 
         let cut = [up("a.0", &[("b.0", false, 0)]), up("a.1", &[("b.0", false, 0)]), up("b.0", &[])];
         assert!(
-            screen("p", &cut, &troubles(&cut, &BTreeMap::new()))
+            screen("p", &cut, &problems(&cut, &BTreeMap::new()))
                 .contains("\na.0, a.1: b.0 has been out of reach")
         );
 

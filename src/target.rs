@@ -90,9 +90,9 @@ pub(crate) struct Instance {
 pub(crate) fn instances(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<Instance> {
     let (layout, infos) = (deployment.layout(), protocol.role_infos());
     let mut all: BTreeMap<(u16, u32), Vec<NodeIndex>> = BTreeMap::new();
-    for seat in (0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node))) {
-        let whole = infos[usize::from(seat.role)].whole.unwrap_or(seat.role);
-        all.entry((whole, seat.instance)).or_default().push(layout.index(seat));
+    for position in (0..layout.nodes()).filter_map(|node| layout.position(NodeIndex(node))) {
+        let whole = infos[usize::from(position.role)].whole.unwrap_or(position.role);
+        all.entry((whole, position.instance)).or_default().push(layout.index(position));
     }
     let name = |role: u16, number| format!("{}.{number}", protocol.roles()[usize::from(role)]);
     all.into_iter()
@@ -110,7 +110,7 @@ struct Host {
 
 impl Host {
     /// The nodes of an instance that are on this host.
-    fn share(&self, instance: &Instance) -> Vec<NodeIndex> {
+    fn nodes_of(&self, instance: &Instance) -> Vec<NodeIndex> {
         self.nodes.iter().copied().filter(|node| instance.nodes.contains(node)).collect()
     }
 }
@@ -179,7 +179,7 @@ impl<'a> Site<'a> {
     }
 
     fn role_of(&self, node: NodeIndex) -> u16 {
-        self.deployment.layout().seat(node).expect("a node of the layout").role
+        self.deployment.layout().position(node).expect("a node of the layout").role
     }
 
     fn hosts(&self) -> Result<Vec<Host>> {
@@ -224,7 +224,7 @@ impl<'a> Site<'a> {
     }
 
     /// Prints how to install the files, unless a rescale does that.
-    fn tell(&self, text: &str) {
+    fn print_instructions(&self, text: &str) {
         if !self.is_rescale {
             println!("{text}");
         }

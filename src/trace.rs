@@ -39,11 +39,11 @@ pub fn run(args: &Trace, protocols: &Protocols) -> Result {
     }
     let mut traces: Vec<Vec<Step>> = traces.into_values().collect();
     for steps in &mut traces {
-        steps.sort_by_key(|step| step.began);
+        steps.sort_by_key(|step| step.started);
     }
-    traces.sort_by_key(|steps| steps[0].began);
+    traces.sort_by_key(|steps| steps[0].started);
     let skipped = traces.len().saturating_sub(args.last);
-    let text: Vec<String> = traces[skipped..].iter().map(|steps| tell(steps)).collect();
+    let text: Vec<String> = traces[skipped..].iter().map(|steps| format_trace(steps)).collect();
     print!("{}", text.join("\n"));
     if text.is_empty() {
         eprintln!("no such trace in {}", dir.display());
@@ -59,9 +59,9 @@ struct Step {
     parent: Option<String>,
     node: String,
     name: String,
-    began: Duration,
+    started: Duration,
     worked: Duration,
-    left: Duration,
+    sent: Duration,
     rules: Vec<String>,
 }
 
@@ -91,16 +91,16 @@ fn step(request: &Value) -> Option<Step> {
         parent: text(&span["parentSpanId"]),
         node: text(&resource["resource"]["attributes"][0]["value"]["stringValue"])?,
         name: text(&span["name"])?,
-        began: time(&span["startTimeUnixNano"])?,
+        started: time(&span["startTimeUnixNano"])?,
         worked: time(&span["events"][0]["timeUnixNano"])?,
-        left: time(&span["endTimeUnixNano"])?,
+        sent: time(&span["endTimeUnixNano"])?,
         rules: rules.iter().filter_map(|rule| text(&rule["stringValue"])).collect(),
     })
 }
 
 /// Formats a trace whose steps are sorted by time, as a tree: each step is under the step that sent its input.
-fn tell(steps: &[Step]) -> String {
-    let (first, last) = (steps[0].began, steps.iter().map(|step| step.left).max().unwrap_or_default());
+fn format_trace(steps: &[Step]) -> String {
+    let (first, last) = (steps[0].started, steps.iter().map(|step| step.sent).max().unwrap_or_default());
     let mut out = format!("{} at {}, {}\n", steps[0].trace, timestamp(UNIX_EPOCH + first), ms(last - first));
     let known = |id: &String| steps.iter().any(|step| step.id == *id);
     // A step whose parent was not recorded becomes a root.
@@ -113,11 +113,11 @@ fn tell(steps: &[Step]) -> String {
             "  ".repeat(depth),
             step.node,
             step.name,
-            ms(step.began - first),
-            ms(step.worked.saturating_sub(step.began)),
+            ms(step.started - first),
+            ms(step.worked.saturating_sub(step.started)),
         );
-        if step.left.saturating_sub(step.worked) >= Duration::from_micros(10) {
-            out += &format!(", waited {} for fsync", ms(step.left - step.worked));
+        if step.sent.saturating_sub(step.worked) >= Duration::from_micros(10) {
+            out += &format!(", waited {} for fsync", ms(step.sent - step.worked));
         }
         out += &format!("; {}\n", places(&step.rules));
         let next = steps.iter().filter(|other| other.parent.as_ref() == Some(&step.id));
@@ -151,15 +151,15 @@ mod tests {
     #[test]
     fn steps_are_nested_under_their_causes() {
         let us = Duration::from_micros;
-        let step = |id: &str, parent: Option<&str>, node: &str, began, waited| Step {
+        let step = |id: &str, parent: Option<&str>, node: &str, started, waited| Step {
             trace: "0a".into(),
             id: id.into(),
             parent: parent.map(str::to_string),
             node: node.into(),
             name: format!("m{id}"),
-            began: us(began),
-            worked: us(began + 50),
-            left: us(began + 50 + waited),
+            started: us(started),
+            worked: us(started + 50),
+            sent: us(started + 50 + waited),
             rules: vec!["src/lib.rs:7".into(), "src/lib.rs:9".into(), "src/lib.rs:7".into()],
         };
         let steps = [
@@ -175,6 +175,6 @@ mod tests {
       a.0 m4: after 1.40 ms, worked 0.05 ms; src/lib.rs:7, 9
     b.1 m3: after 0.30 ms, worked 0.05 ms; src/lib.rs:7, 9
 ";
-        assert_eq!(tell(&steps), expect);
+        assert_eq!(format_trace(&steps), expect);
     }
 }

@@ -34,7 +34,7 @@ fn refused(message: String) -> anyhow::Error {
     Exit::Violation.error(message)
 }
 
-fn lacks(function: &str) -> anyhow::Error {
+fn missing_function(function: &str) -> anyhow::Error {
     usage(format!(
         "this program has no function `{function}`\n  help: run this subcommand with the program that defines the function"
     ))
@@ -42,8 +42,8 @@ fn lacks(function: &str) -> anyhow::Error {
 
 /// Runs the subcommand.
 pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
-    let asked = |name: &RunName, request: &str, more: &[Value]| -> Result<Value> {
-        Asked::new(&name.deployment, protocols)?.ask(request, &name.run, more)
+    let request_for = |name: &RunName, request: &str, more: &[Value]| -> Result<Value> {
+        Service::new(&name.deployment, protocols)?.request(request, &name.run, more)
     };
     // Reports whether a request took effect. `running` is the reason why not, for a run that has not finished.
     let done = |name: &RunName, took: Value, what: &str, running: &str| -> Result {
@@ -51,27 +51,34 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
             println!("{} {what}", name.run);
             return Ok(Exit::Ok);
         }
-        let found = Asked::new(&name.deployment, protocols)?.find(&name.run)?;
+        let found = Service::new(&name.deployment, protocols)?.find(&name.run)?;
         let over = matches!(&items(&found)[3], Value::Variant(_, word, _) if matches!(&**word, "Done" | "Cancelled"));
         Err(refused(format!("{:?} {}", name.run, if over { "is over" } else { running })))
     };
-    match &args.verb {
-        WorkflowsCommand::List { deployment } => list(&Asked::new(deployment, protocols)?),
-        WorkflowsCommand::Check { deployment } => check(&Asked::new(deployment, protocols)?),
+    match &args.command {
+        WorkflowsCommand::List { deployment } => list(&Service::new(deployment, protocols)?),
+        WorkflowsCommand::Check { deployment } => check(&Service::new(deployment, protocols)?),
         WorkflowsCommand::Start { name, function, arguments } => {
-            let runs = Asked::new(&name.deployment, protocols)?;
-            let schema = runs.inside(&format!("arguments of {function}")).ok_or_else(|| lacks(function))?;
+            let runs = Service::new(&name.deployment, protocols)?;
+            let schema =
+                runs.inside(&format!("arguments of {function}")).ok_or_else(|| missing_function(function))?;
             let arguments = runs.written(function, &schema, arguments)?;
-            runs.ask("launch", &name.run, &[Value::str(function), arguments])?;
+            runs.request("launch", &name.run, &[Value::str(function), arguments])?;
             println!("{} has started", name.run);
             Ok(Exit::Ok)
         }
-        WorkflowsCommand::Show { name } => show(&Asked::new(&name.deployment, protocols)?, &name.run),
+        WorkflowsCommand::Show { name } => show(&Service::new(&name.deployment, protocols)?, &name.run),
         WorkflowsCommand::Cancel { name, force } => {
             let what = if *force { "is being terminated without compensation" } else { "is being cancelled" };
-            done(name, asked(name, "cancel", &[Value::Bool(*force)])?, what, "begins just now: try again")?;
+            done(
+                name,
+                request_for(name, "cancel", &[Value::Bool(*force)])?,
+                what,
+                "begins just now: try again",
+            )?;
             // The state of a run whose effect or compensation fails says so, and names the remedy.
-            let (state, _) = doing(&items(&Asked::new(&name.deployment, protocols)?.find(&name.run)?)[3]);
+            let (state, _) =
+                state_text(&items(&Service::new(&name.deployment, protocols)?.find(&name.run)?)[3]);
             if !force && state.contains("cancel --force") {
                 println!("warning: it {state}");
             }
@@ -79,19 +86,19 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
         }
         WorkflowsCommand::Retry { name } => {
             let running = "waits for a step, and does not fail";
-            done(name, asked(name, "retry", &[])?, "is being retried", running)
+            done(name, request_for(name, "retry", &[])?, "is being retried", running)
         }
         WorkflowsCommand::Signal { name, signal, value } => {
             if signal.is_empty() || signal.contains('/') {
                 return Err(usage("a signal's name must not be empty or contain a `/`"));
             }
-            let runs = Asked::new(&name.deployment, protocols)?;
+            let runs = Service::new(&name.deployment, protocols)?;
             let found = runs.find(&name.run)?;
             let [function, args] = [0, 1].map(|i| &items(&found)[i]);
             let (function, elsewhere) = (text(function), json_of(args).is_some());
             let known = |signal: &str| runs.inside(&format!("answer to {signal} in {function}"));
             let schema = known(signal).or_else(|| known("any signal").filter(|_| !elsewhere));
-            let answer = match schema {
+            let response = match schema {
                 Some(schema) => runs.written(signal, &schema, value)?,
                 // Functions in other languages take any JSON.
                 None if elsewhere => {
@@ -99,7 +106,7 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
                     Value::Bytes(kept::encode(&Json(value.clone())))
                 }
                 None if runs.inside(&format!("arguments of {function}")).is_none() => {
-                    return Err(lacks(&function));
+                    return Err(missing_function(&function));
                 }
                 None => {
                     return Err(usage(format!(
@@ -108,9 +115,9 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
                     )));
                 }
             };
-            let took = runs.ask("signal", &name.run, &[Value::str(signal), answer])?;
+            let took = runs.request("signal", &name.run, &[Value::str(signal), response])?;
             // The function may wait for the signal only later.
-            let what = match doing(&items(&found)[3]) {
+            let what = match state_text(&items(&found)[3]) {
                 (waits, _)
                     if waits.starts_with("waits for `signal ")
                         && waits != format!("waits for `signal {signal}`") =>
@@ -127,24 +134,24 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
 }
 
 /// A running deployment of workflows.
-struct Asked {
+struct Service {
     protocol: &'static dyn Protocol,
     deployment: Deployment,
 }
 
-impl Asked {
-    fn new(file: &Path, protocols: &Protocols) -> Result<Asked> {
+impl Service {
+    fn new(file: &Path, protocols: &Protocols) -> Result<Service> {
         let (protocol, deployment) = running(file, protocols)?;
         if protocol.name() != "workflows" {
             let message = format!("{} deploys `{}`, which has no runs", file.display(), protocol.name());
             return Err(usage(message));
         }
-        Ok(Asked { protocol, deployment })
+        Ok(Service { protocol, deployment })
     }
 
     /// Sends a request about a run. Returns the response's only column, or `Unit` if it has none.
-    fn ask(&self, request: &str, run: &str, more: &[Value]) -> Result<Value> {
-        let answer = runtime()?.block_on(async {
+    fn request(&self, request: &str, run: &str, more: &[Value]) -> Result<Value> {
+        let response = runtime()?.block_on(async {
             let client = Client::connect(self.protocol, &self.deployment).await?;
             let args: Vec<Value> = [Value::str(run)].into_iter().chain(more.iter().cloned()).collect();
             client.call(request, &args).await.map_err(|error| match error {
@@ -152,12 +159,12 @@ impl Asked {
                 CallError::NotSent(why) | CallError::Unknown(why) => anyhow!("{run}: {why}"),
             })
         })?;
-        Ok(items(&answer).first().cloned().unwrap_or(Value::Unit))
+        Ok(items(&response).first().cloned().unwrap_or(Value::Unit))
     }
 
     /// Looks up a run. Returns a tuple of function, arguments, start time, state and steps.
     fn find(&self, run: &str) -> Result<Value> {
-        match self.ask("show", run, &[])? {
+        match self.request("show", run, &[])? {
             Value::Option(Some(found)) => Ok(*found),
             _ => Err(refused(format!("there is no run {run:?}"))),
         }
@@ -203,7 +210,7 @@ impl Asked {
     }
 
     /// Formats an encoded value for the user.
-    fn told(&self, name: &str, value: &Value) -> String {
+    fn format_value(&self, name: &str, value: &Value) -> String {
         let Value::Bytes(bytes) = value else { return format!("{value:?}") };
         let known = self.inside(name).or_else(|| kept::schema_of(bytes)).and_then(|schema| {
             let value = kept::decode_value(&schema, bytes).ok()?;
@@ -213,11 +220,11 @@ impl Asked {
     }
 
     /// Formats the result of a step. The types of signal values come from the program that defines the function.
-    fn gave(&self, function: &str, step: &str, given: &Value) -> String {
+    fn format_result(&self, function: &str, step: &str, given: &Value) -> String {
         match given {
             Value::Variant(_, word, of) if **word == *"Value" && of.len() == 1 => {
                 let signal = step.strip_prefix("signal ").unwrap_or_default();
-                self.told(&format!("answer to {signal} in {function}"), &of[0])
+                self.format_value(&format!("answer to {signal} in {function}"), &of[0])
             }
             Value::Variant(_, word, _) if **word == *"Late" => {
                 if step == "sleep" { "" } else { "time ran out" }.into()
@@ -229,23 +236,23 @@ impl Asked {
 
     /// Reads `tables` from all nodes. Also returns each node that did not respond, with the reason.
     fn rows(&self, tables: &[&'static str], read: Read) -> Result<(Vec<Rows>, Vec<String>)> {
-        let ask = |node| -> std::result::Result<Rows, QueryError> {
+        let query = |node| -> std::result::Result<Rows, QueryError> {
             let mut control = Control::connect(self.protocol, &self.deployment, node)?;
             tables.iter().map(|&table| Ok((table, read(&mut control, table)?))).collect()
         };
         let nodes = nodes(&self.deployment, None)?;
-        let answers: Vec<_> = std::thread::scope(|scope| {
-            let asked: Vec<_> = nodes.iter().map(|&node| scope.spawn(move || ask(node))).collect();
-            asked.into_iter().map(|thread| thread.join().expect("it does not panic")).collect()
+        let responses: Vec<_> = std::thread::scope(|scope| {
+            let threads: Vec<_> = nodes.iter().map(|&node| scope.spawn(move || query(node))).collect();
+            threads.into_iter().map(|thread| thread.join().expect("it does not panic")).collect()
         });
-        let (mut all, mut silent) = (Vec::new(), Vec::new());
-        for (&node, answer) in nodes.iter().zip(answers) {
-            match answer {
+        let (mut all, mut unreachable) = (Vec::new(), Vec::new());
+        for (&node, response) in nodes.iter().zip(responses) {
+            match response {
                 Ok(rows) => all.push(rows),
-                Err(error) => silent.push(format!("{}: {error}", self.deployment.node_name(node))),
+                Err(error) => unreachable.push(format!("{}: {error}", self.deployment.node_name(node))),
             }
         }
-        Ok((all, silent))
+        Ok((all, unreachable))
     }
 }
 
@@ -256,29 +263,29 @@ fn json_of(value: &Value) -> Option<String> {
 }
 
 /// Reports the nodes that did not respond, whose runs are missing. Returns `otherwise` if there are none.
-fn without(silent: &[String], otherwise: Exit) -> Exit {
-    for why in silent {
+fn report_unreachable(unreachable: &[String], otherwise: Exit) -> Exit {
+    for why in unreachable {
         eprintln!(
             "error: no response from {why}; its runs are not included\n  \
              help: if its program is running, check the log output for the cause"
         );
     }
-    if silent.is_empty() { otherwise } else { Exit::Failure }
+    if unreachable.is_empty() { otherwise } else { Exit::Failure }
 }
 
-fn list(runs: &Asked) -> Result {
-    let (rows, silent) = runs
+fn list(runs: &Service) -> Result {
+    let (rows, unreachable) = runs
         .rows(&["running", "step", "trouble", "stopping", "done", "wants", "lock"], Control::rows_in_brief)?;
     let lines = lines_of(&rows);
     match lines.is_empty() {
-        true if silent.is_empty() => println!("no runs"),
+        true if unreachable.is_empty() => println!("no runs"),
         _ => print!("{}", columns(&lines)),
     }
-    Ok(without(&silent, Exit::Ok))
+    Ok(report_unreachable(&unreachable, Exit::Ok))
 }
 
-fn check(runs: &Asked) -> Result {
-    let (rows, silent) = runs.rows(&["running", "step", "turn", "log"], Control::rows)?;
+fn check(runs: &Service) -> Result {
+    let (rows, unreachable) = runs.rows(&["running", "step", "turn", "log"], Control::rows)?;
     let mut wrong = Vec::new();
     let (mut good, mut elsewhere) = (0, 0);
     for rows in &rows {
@@ -300,8 +307,8 @@ fn check(runs: &Asked) -> Result {
             // Skip a run that has finished in the meantime.
             let Some(at) = step.map(|row| &row[1]).or(turns.get(key).copied()) else { continue };
             let log = Value::List(logs.remove(key).unwrap_or_default().into());
-            let told = Value::Variant(0, "All".into(), [function.clone(), args.clone(), log].into());
-            let next = runs.next([key.clone(), born.clone(), at.clone(), Value::Int(0), told])?;
+            let history = Value::Variant(0, "All".into(), [function.clone(), args.clone(), log].into());
+            let next = runs.next([key.clone(), born.clone(), at.clone(), Value::Int(0), history])?;
             match next.and_then(|next| same_step(step.map(|row| (&row[1], &row[2])), &next)) {
                 Ok(()) => good += 1,
                 Err(why) => wrong.push(vec![text(key), text(function), why]),
@@ -318,7 +325,7 @@ fn check(runs: &Asked) -> Result {
     if elsewhere > 0 {
         println!("{elsewhere} other runs use functions in other languages, and were not checked");
     }
-    Ok(without(&silent, if wrong.is_empty() { Exit::Ok } else { Exit::Violation }))
+    Ok(report_unreachable(&unreachable, if wrong.is_empty() { Exit::Ok } else { Exit::Violation }))
 }
 
 /// Checks that a function's next step is the step that its run is waiting for, if there is one.
@@ -342,7 +349,7 @@ fn same_step(waits: Option<(&Value, &Value)>, next: &Value) -> std::result::Resu
 }
 
 /// Describes the state of a run. Also returns its result if it has finished.
-fn doing(state: &Value) -> (String, Option<&Value>) {
+fn state_text(state: &Value) -> (String, Option<&Value>) {
     match state {
         Value::Variant(_, name, of) => match (&**name, &of[..]) {
             ("Waits", [step]) => (format!("waits for `{}`", text(step)), None),
@@ -355,7 +362,7 @@ fn doing(state: &Value) -> (String, Option<&Value>) {
     }
 }
 
-fn show(runs: &Asked, run: &str) -> Result {
+fn show(runs: &Service, run: &str) -> Result {
     let found = runs.find(run)?;
     let [function, args, born, state, steps] = items(&found) else {
         bail!("the nodes run a different version than this program");
@@ -373,16 +380,16 @@ fn show(runs: &Asked, run: &str) -> Result {
         Value::Variant(0, "All".into(), [function.clone(), args.clone(), Value::List(log.collect())].into());
     let _ = runs.next([Value::str(run), born.clone(), Value::Int(0), Value::Int(0), all]);
     let function = text(function);
-    let (doing, result) = doing(state);
-    println!("{run}  {function}  {doing}");
+    let (state_text, result) = state_text(state);
+    println!("{run}  {function}  {state_text}");
     // A run that was cancelled before it started has neither a function nor arguments.
     if !function.is_empty() {
-        println!("arguments: {}", runs.told(&format!("arguments of {function}"), args));
+        println!("arguments: {}", runs.format_value(&format!("arguments of {function}"), args));
     }
     if let Some(result) = result {
         match final_error(result) {
             Some(message) => println!("error: {message}"),
-            None => println!("result: {}", runs.told(&format!("result of {function}"), result)),
+            None => println!("result: {}", runs.format_value(&format!("result of {function}"), result)),
         }
     }
     let since = |ms: &Value| match (ms, born) {
@@ -394,12 +401,12 @@ fn show(runs: &Asked, run: &str) -> Result {
         .filter_map(|step| match items(step) {
             [at, name, given, ms] => {
                 let name = text(name);
-                let said = said(&name, given);
-                let (name, gave) = said.unwrap_or_else(|| {
-                    let gave = runs.gave(&function, &name, given);
-                    (name, gave)
+                let remote_step = remote_step(&name, given);
+                let (name, result) = remote_step.unwrap_or_else(|| {
+                    let result = runs.format_result(&function, &name, given);
+                    (name, result)
                 });
-                Some(vec![text(at), since(ms), name, gave])
+                Some(vec![text(at), since(ms), name, result])
             }
             _ => None,
         })
@@ -411,7 +418,7 @@ fn show(runs: &Asked, run: &str) -> Result {
 }
 
 /// The name and result of a step of a function in another language.
-fn said(step: &str, given: &Value) -> Option<(String, String)> {
+fn remote_step(step: &str, given: &Value) -> Option<(String, String)> {
     #[cfg(feature = "protocols")]
     if let Value::Variant(_, _, of) = given
         && let [Value::Bytes(bytes)] = &of[..]
@@ -456,8 +463,7 @@ fn text(value: &Value) -> String {
 fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
     let all = |table: &'static str| nodes.iter().filter_map(move |rows| rows.get(table)).flatten().map(items);
     let steps: BTreeMap<String, String> = all("step").map(|row| (text(&row[0]), shown(&row[2]))).collect();
-    let troubles: BTreeMap<String, String> =
-        all("trouble").map(|row| (text(&row[0]), text(&row[1]))).collect();
+    let errors: BTreeMap<String, String> = all("trouble").map(|row| (text(&row[0]), text(&row[1]))).collect();
     let stopping: BTreeSet<String> = all("stopping").map(|row| text(&row[0])).collect();
     let holders: BTreeMap<&Value, &Value> = all("lock").map(|row| (&row[0], &row[1])).collect();
     let holder = |row: &[Value]| Some((text(&row[0]), text(items(holders.get(&row[1])?).get(1)?)));
@@ -466,7 +472,7 @@ fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
         (step, Some(holder)) => Some(format!("waits for `{step}`: {holder} holds the row")),
         (step, None) => Some(format!("waits for `{step}`")),
     };
-    let doing = |key: &String| match (waits(key), troubles.get(key), stopping.contains(key)) {
+    let state_text = |key: &String| match (waits(key), errors.get(key), stopping.contains(key)) {
         (Some(waits), _, true) => format!("is being cancelled, and {waits}"),
         (None, Some(why), true) => format!("is being cancelled, but {why}"),
         (None, None, true) => "is being cancelled".to_string(),
@@ -476,13 +482,13 @@ fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
     };
     let open = all("running").map(|row| {
         let key = text(&row[0]);
-        let doing = doing(&key);
-        vec![key, text(&row[1]), doing]
+        let state_text = state_text(&key);
+        vec![key, text(&row[1]), state_text]
     });
     let end = |result: &Value| if *result == Value::Option(None) { "cancelled" } else { "done" };
     let done = all("done").map(|row| vec![text(&row[0]), text(&row[1]), end(&row[4]).to_string()]);
     let mut lines: Vec<_> = open.chain(done).collect();
-    lines.sort_by_key(|line| !troubles.contains_key(&line[0]));
+    lines.sort_by_key(|line| !errors.contains_key(&line[0]));
     lines
 }
 
@@ -510,9 +516,9 @@ mod tests {
                 ])],
             ),
         ]);
-        let told: Vec<String> = lines_of(&[rows]).into_iter().map(|line| line.join(" ")).collect();
+        let lines: Vec<String> = lines_of(&[rows]).into_iter().map(|line| line.join(" ")).collect();
         assert_eq!(
-            told,
+            lines,
             [
                 "b order is being retried: no answer",
                 "a order waits for `get stock`: b holds the row",

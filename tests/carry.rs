@@ -71,12 +71,12 @@ fn in_the_simulator() {
     let shape = Shape { clients: 8, requests: 80, faults: Faults::all(), ..Shape::default() };
     let tester = Tester::new(protocol(), layout.clone(), Default::default()).unwrap();
     let tester = tester.with_check(Arc::new(move || Box::new(Audit(shape.clients))));
-    let request = |dice: &mut Rng, _| {
-        let [a, b] = [(); 2].map(|()| Value::str(&account(dice.below(ACCOUNTS))));
-        match dice.below(5) {
+    let request = |rng: &mut Rng, _| {
+        let [a, b] = [(); 2].map(|()| Value::str(&account(rng.below(ACCOUNTS))));
+        match rng.below(5) {
             0 => ("swap".to_string(), vec![a, b]),
             1 => ("balance".to_string(), vec![a]),
-            _ => ("transfer".to_string(), vec![a, b, Value::Int(dice.below(60) as i128)]),
+            _ => ("transfer".to_string(), vec![a, b, Value::Int(rng.below(60) as i128)]),
         }
     };
     let workload = Workload::of(protocol(), Arc::new(layout), Arc::new(request));
@@ -101,8 +101,8 @@ fn in_the_simulator() {
 }
 
 fn under_kills() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut deployment = Deployment::local(protocol(), &[1]).durable_in(folder.path());
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut deployment = Deployment::local(protocol(), &[1]).durable_in(directory.path());
     deployment.roles[0].partitions = PARTITIONS;
     let options = LaunchOptions::this_program(&["node"]).unwrap();
     let mut cluster = Cluster::launch(Arc::new(protocol()), deployment, options, &mut |_| {}).unwrap();
@@ -110,10 +110,10 @@ fn under_kills() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
 
     let transfers = async |client: Client, seed: u64, is_over: Arc<AtomicBool>| {
-        let (mut dice, mut done) = (Rng::new(seed), 0);
+        let (mut rng, mut done) = (Rng::new(seed), 0);
         while !is_over.load(Ordering::Relaxed) {
-            let [from, to] = [(); 2].map(|()| account(dice.below(ACCOUNTS)));
-            done += u64::from(client.transfer(from, to, dice.below(60) as i64).await == Ok(true));
+            let [from, to] = [(); 2].map(|()| account(rng.below(ACCOUNTS)));
+            done += u64::from(client.transfer(from, to, rng.below(60) as i64).await == Ok(true));
         }
         done
     };
@@ -128,10 +128,10 @@ fn under_kills() {
             })
         }
     });
-    let mut dice = Rng::new(1);
+    let mut rng = Rng::new(1);
     for _ in 0..setting("KILLS", 15) {
-        std::thread::sleep(Duration::from_millis(200 + dice.below(200) as u64));
-        let node = NodeIndex(dice.below(PARTITIONS as usize) as u32);
+        std::thread::sleep(Duration::from_millis(200 + rng.below(200) as u64));
+        let node = NodeIndex(rng.below(PARTITIONS as usize) as u32);
         cluster.kill(node);
         cluster.restart(node).unwrap();
         cluster.wait_ready(node).unwrap();

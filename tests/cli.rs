@@ -11,15 +11,15 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn folder(name: &str) -> PathBuf {
+fn directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&path);
     std::fs::create_dir_all(&path).unwrap();
     path
 }
 
-fn file(folder: &Path, name: &str, text: &str) -> String {
-    let path = folder.join(name);
+fn file(directory: &Path, name: &str, text: &str) -> String {
+    let path = directory.join(name);
     std::fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_string()
 }
@@ -49,20 +49,20 @@ const BAD: &str = "anabranch::protocol! {
 
 #[test]
 fn check_points_at_every_error() {
-    let dir = folder("check");
+    let dir = directory("check");
     let bad = file(&dir, "bad.rs", BAD);
     let out = anabranch(&["check", &bad]);
-    let said = text(&out.stderr);
-    assert_eq!(out.status.code(), Some(1), "{said}");
-    assert!(said.contains("bad.rs:7:11"), "{said}");
-    assert!(said.contains("bad.rs:8:17"), "{said}");
-    assert!(said.contains("7 |         t(y) <= m(x);"), "{said}");
-    assert!(said.contains("1 protocol, 2 errors, 0 warnings"), "{said}");
+    let printed = text(&out.stderr);
+    assert_eq!(out.status.code(), Some(1), "{printed}");
+    assert!(printed.contains("bad.rs:7:11"), "{printed}");
+    assert!(printed.contains("bad.rs:8:17"), "{printed}");
+    assert!(printed.contains("7 |         t(y) <= m(x);"), "{printed}");
+    assert!(printed.contains("1 protocol, 2 errors, 0 warnings"), "{printed}");
 }
 
 #[test]
 fn check_speaks_json() {
-    let dir = folder("json");
+    let dir = directory("json");
     let bad = file(&dir, "bad.rs", BAD);
     let out = anabranch(&["check", "--format", "json", &bad]);
     assert_eq!(out.status.code(), Some(1));
@@ -75,12 +75,12 @@ fn check_speaks_json() {
 
 #[test]
 fn explain_begins_with_a_table() {
-    let dir = folder("explain");
+    let dir = directory("explain");
     let good = file(&dir, "good.rs", GOOD);
-    let said = text(&anabranch(&["explain", &good]).stdout);
-    assert!(said.starts_with("p\n\n  ROLE"), "{said}");
-    assert!(said.contains("  a     partition by `x`"), "{said}");
-    assert!(!said.contains("== a"), "{said}");
+    let printed = text(&anabranch(&["explain", &good]).stdout);
+    assert!(printed.starts_with("p\n\n  ROLE"), "{printed}");
+    assert!(printed.contains("  a     partition by `x`"), "{printed}");
+    assert!(!printed.contains("== a"), "{printed}");
     let details = text(&anabranch(&["explain", &good, "a"]).stdout);
     assert!(details.contains("== a") && details.contains("key = \"x\""), "{details}");
     let json = anabranch(&["explain", &good, "--format", "json"]);
@@ -90,7 +90,7 @@ fn explain_begins_with_a_table() {
 
 #[test]
 fn fmt_changes_blocks_only_and_check_changes_nothing() {
-    let dir = folder("fmt");
+    let dir = directory("fmt");
     let messy = GOOD.replace("t(x, 1) <= m(x)", "t(x,1)<=m( x )");
     let path = file(&dir, "a.rs", &format!("fn  main( ) {{}}\n{messy}"));
     let out = anabranch(&["fmt", "--check", &path]);
@@ -110,7 +110,7 @@ fn fmt_changes_blocks_only_and_check_changes_nothing() {
 /// A protocol imports a module file by a path relative to its own file.
 #[test]
 fn modules_in_a_file_are_found_and_formatted() {
-    let dir = folder("modules");
+    let dir = directory("modules");
     std::fs::create_dir(dir.join("shared")).unwrap();
     let modules = "module keep(given: relation, seen: relation) {\n    table seen(x: u64);\n    seen(x) <= given(x);\n}\n";
     let path =
@@ -130,14 +130,14 @@ fn modules_in_a_file_are_found_and_formatted() {
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     let bad = file(&dir, "bad.rs", &program.replace("shared/", "lost/"));
     let out = anabranch(&["check", &bad]);
-    let said = text(&out.stderr);
-    assert_eq!(out.status.code(), Some(1), "{said}");
-    assert!(said.contains("bad.rs:3:13") && said.contains("1 error,"), "{said}");
+    let printed = text(&out.stderr);
+    assert_eq!(out.status.code(), Some(1), "{printed}");
+    assert!(printed.contains("bad.rs:3:13") && printed.contains("1 error,"), "{printed}");
 }
 
 #[test]
 fn graph_writes_three_formats() {
-    let dir = folder("graph");
+    let dir = directory("graph");
     let path = file(&dir, "a.rs", GOOD);
     for (format, begins) in [("svg", "<svg"), ("dot", "digraph"), ("mermaid", "flowchart")] {
         let out = anabranch(&["graph", &path, "--format", format]);
@@ -158,7 +158,7 @@ fn exit_codes_tell_usage_from_failure() {
     assert_eq!(code(&["check"]), Some(2));
     assert_eq!(code(&["check", "/nowhere.rs"]), Some(3));
     assert_eq!(code(&["bench", "nothing"]), Some(2));
-    let dir = folder("codes");
+    let dir = directory("codes");
     let path = file(&dir, "d.toml", "protocol = \"two_pc\"\n[roles.coordinater]\ninstances = 1\n");
     let out = anabranch(&["deploy", &path]);
     assert_eq!(out.status.code(), Some(2));
@@ -168,7 +168,7 @@ fn exit_codes_tell_usage_from_failure() {
 
 #[test]
 fn a_broken_pipe_exits_with_141() {
-    let path = file(&folder("gone"), "a.rs", GOOD);
+    let path = file(&directory("gone"), "a.rs", GOOD);
     for args in [&["graph", &path][..], &["explain", &path], &["fmt", "-"]] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -185,32 +185,35 @@ fn the_reference_has_every_subcommand() {
     let help = text(&anabranch(&["--help"]).stdout);
     let subcommands = crate::pinned::subcommands(&help);
     assert!(subcommands.contains(&"gateway"), "{help}");
-    for verb in subcommands {
-        assert!([' ', '`'].iter().any(|end| page.contains(&format!("| `{verb}{end}"))), "{verb}");
+    for subcommand in subcommands {
+        assert!([' ', '`'].iter().any(|end| page.contains(&format!("| `{subcommand}{end}"))), "{subcommand}");
     }
 }
 
 #[test]
-fn rescale_says_that_a_role_is_not_partitioned() {
+fn rescale_reports_that_a_role_is_not_partitioned() {
     let roles = "[roles.coordinator]\ninstances = 1\n[roles.participant]\ninstances = 3\n";
-    let path = file(&folder("whole"), "d.toml", &format!("protocol = \"two_pc\"\n{roles}"));
+    let path = file(&directory("whole"), "d.toml", &format!("protocol = \"two_pc\"\n{roles}"));
     let out = anabranch(&["rescale", &path, "--partitions", "coordinator=2,participant=2"]);
-    let said = text(&out.stderr);
-    assert!(out.status.code() == Some(2) && said.contains("`coordinator` is not partitioned"), "{said}");
+    let printed = text(&out.stderr);
+    assert!(
+        out.status.code() == Some(2) && printed.contains("`coordinator` is not partitioned"),
+        "{printed}"
+    );
 }
 
 #[test]
 fn ask_rejects_an_unknown_instance() {
     let rules = "protocol p; role n; request go(to: n) -> () at n; at n { reply go(req) <~ go(req, _); }";
-    let path = file(&folder("absent"), "a.rs", &format!("anabranch::protocol! {{ {rules} }}"));
+    let path = file(&directory("absent"), "a.rs", &format!("anabranch::protocol! {{ {rules} }}"));
     let out = anabranch(&["verify", &path, "--exhaustive", "--nodes", "n=2", "--ask", "go(n.2)"]);
-    let said = text(&out.stderr);
-    assert!(out.status.code() == Some(2) && said.contains("there is no n.2"), "{said}");
+    let printed = text(&out.stderr);
+    assert!(out.status.code() == Some(2) && printed.contains("there is no n.2"), "{printed}");
 }
 
 #[test]
 fn new_refuses_what_cannot_work() {
-    let dir = folder("new");
+    let dir = directory("new");
     let at = |name: &str| dir.join(name).to_str().unwrap().to_string();
     for name in ["9lives", "a b", "fn", "kv"] {
         assert_eq!(anabranch(&["new", &at(name)]).status.code(), Some(2), "{name}");
@@ -226,7 +229,7 @@ fn new_refuses_what_cannot_work() {
 #[test]
 #[ignore = "slow; CI runs it"]
 fn rewrite_tests_the_keys_that_it_assumes() {
-    let dir = folder("trusted_key");
+    let dir = directory("trusted_key");
     // An earlier, unrelated key violation in the original must not hide the violation of the assumed key.
     let rules = "protocol p; role s; role r; request clash(k: u64) -> () at s; request put(k: u64, v: u64) -> () at s;
         message out(k: u64, v: u64) to r;
@@ -248,15 +251,18 @@ fn rewrite_tests_the_keys_that_it_assumes() {
         [rules.into(), with("e(k, 1) <= put(_, k, _)"), with(&format!("durable {first}")), alone(with(first))]
     {
         let out = rewrite(&rules);
-        let said = text(&out.stderr);
-        assert!(!out.status.success() && said.contains("two values for a key of `e`"), "{rules}\n{said}");
+        let printed = text(&out.stderr);
+        assert!(
+            !out.status.success() && printed.contains("two values for a key of `e`"),
+            "{rules}\n{printed}"
+        );
     }
     let out = rewrite(&alone(with(&format!("durable {first}"))));
     assert!(out.status.success(), "{}", text(&out.stderr));
     let token = format!("durable {first}").replace("e(k, 1) <=", "table token(k: u64); token(k) <=")
         + "; e(k, 1) <= put(_, k, _), token(k); forget token(k) <- put(_, k, _)";
-    let said = text(&rewrite(&alone(with(&token))).stderr);
-    assert!(said.contains("when no `forget` happened"), "{said}");
+    let printed = text(&rewrite(&alone(with(&token))).stderr);
+    assert!(printed.contains("when no `forget` happened"), "{printed}");
 
     // The key holds with the param's default, but not with its deployed value.
     let rules = alone(with(&format!("durable {first}; e(k, 1) <= put(_, k, _), if again")));
@@ -272,7 +278,7 @@ fn rewrite_tests_the_keys_that_it_assumes() {
 /// The comparison must use instance counts that satisfy `require`: no other size can be deployed.
 #[test]
 fn nothing_is_compared_in_a_size_that_is_not_permitted() {
-    let dir = folder("required");
+    let dir = directory("required");
     let plan = "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n";
     let rewrite = |require: &str, more: &[&str]| {
         let rules = format!(
@@ -292,7 +298,7 @@ fn nothing_is_compared_in_a_size_that_is_not_permitted() {
 
 #[test]
 fn rewrite_lists_preconditions_in_the_header_and_on_request() {
-    let dir = folder("preconditions");
+    let dir = directory("preconditions");
     let rules = "protocol p; role s; request a(k: u64) -> (n: u64) at s; request b() -> () at s;
         at s { reply a(r, k) <~ a(r, k); reply b(r) <~ b(r); }";
     let plan = "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n";
@@ -317,7 +323,7 @@ fn rewrite_lists_preconditions_in_the_header_and_on_request() {
 
 #[test]
 fn the_comparison_handles_recursive_types_and_extreme_constants() {
-    let dir = folder("extremes");
+    let dir = directory("extremes");
     let plan = "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n";
     for (ty, test) in [("Tree", String::new()), ("i128", format!(", if n < {}", i128::MAX))] {
         let source = format!(
@@ -332,7 +338,7 @@ fn the_comparison_handles_recursive_types_and_extreme_constants() {
 
 #[test]
 fn a_firing_that_a_frozen_partition_drops_is_no_difference() {
-    let dir = folder("dropped_firing");
+    let dir = directory("dropped_firing");
     let rules = "protocol p; role s; request up(b: u64) -> () at s; request put(k: u64) -> (v: u64) at s;
         at s { var top(b: Max<u64>); top(b) <= up(_, b); reply up(req) <~ up(req, _);
             table w(k: u64, req: Req); w(k, req) <= put(req, k); timer tm(k: u64) every 1s while w(k, _);
@@ -345,7 +351,7 @@ fn a_firing_that_a_frozen_partition_drops_is_no_difference() {
 
 #[test]
 fn a_scaled_protocol_imports_the_types_and_addresses_of_its_original() {
-    let dir = folder("addresses");
+    let dir = directory("addresses");
     std::fs::create_dir(dir.join("src")).unwrap();
     file(&dir, "Cargo.toml", "");
     let rules = "pub struct Owner(pub p::s);
@@ -366,7 +372,7 @@ fn a_scaled_protocol_imports_the_types_and_addresses_of_its_original() {
 
 #[test]
 fn a_scaled_protocol_finds_an_original_within_a_module() {
-    let dir = folder("inline_module");
+    let dir = directory("inline_module");
     std::fs::create_dir(dir.join("src")).unwrap();
     file(&dir, "Cargo.toml", "");
     let rules = "pub struct Owner(pub inner::p::s);
@@ -391,8 +397,13 @@ fn a_generic_function_routes_only_with_its_type() {
             anabranch::protocol! {{ protocol p; use crate::number; role a; request put(s: String) -> (n: Option<u64>) at a;
                 at a {{ table t(k: u64 => n: u64); on put(r, s), let k = {call} {{ t(k, 1) <+; reply put(r, t[k]) <~; }} }} }}"
         );
-        let out =
-            anabranch(&["rewrite", &file(&folder("generic"), "lib.rs", &rules), "--auto", "--check", "none"]);
+        let out = anabranch(&[
+            "rewrite",
+            &file(&directory("generic"), "lib.rs", &rules),
+            "--auto",
+            "--check",
+            "none",
+        ]);
         assert_eq!(out.status.success(), accepted, "{}", text(&out.stderr));
         assert!(accepted || text(&out.stderr).contains("`number::<u64>(..)`"));
     }

@@ -37,7 +37,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// On a busy machine a vote may take longer than half a second, and the transaction would be aborted.
-const PATIENT: &str = "[params]\npatience = \"5s\"\n";
+const LONG_TIMEOUT: &str = "[params]\npatience = \"5s\"\n";
 
 /// Creates a directory with a deployment file that starts with `line`.
 fn deployment(name: &str, line: &str) -> PathBuf {
@@ -45,7 +45,7 @@ fn deployment(name: &str, line: &str) -> PathBuf {
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).unwrap();
     let rest = "protocol = \"two_pc\"\ndurability = \"group-commit\"\n\n[roles.coordinator]\ninstances = 1\n\n[roles.participant]\ninstances = 3\n";
-    std::fs::write(dir.join("two_pc.toml"), format!("{line}\n{rest}\n{PATIENT}")).unwrap();
+    std::fs::write(dir.join("two_pc.toml"), format!("{line}\n{rest}\n{LONG_TIMEOUT}")).unwrap();
     dir
 }
 
@@ -83,11 +83,11 @@ fn deploy_call_inspect_stop() {
 #[test]
 fn deploy_runs_nodes_while_its_output_is_blocked() {
     let file = deployment("unread", "").join("two_pc.toml").display().to_string();
-    let (mut said, _unread) = UnixStream::pair().unwrap();
-    said.set_nonblocking(true).unwrap();
-    while said.write(b"full\n").is_ok() {}
-    said.set_nonblocking(false).unwrap();
-    let deploy = Command::new(BIN).args(["deploy", &file]).stderr(OwnedFd::from(said)).spawn();
+    let (mut printed, _unread) = UnixStream::pair().unwrap();
+    printed.set_nonblocking(true).unwrap();
+    while printed.write(b"full\n").is_ok() {}
+    printed.set_nonblocking(false).unwrap();
+    let deploy = Command::new(BIN).args(["deploy", &file]).stderr(OwnedFd::from(printed)).spawn();
     let _deploy = Running(deploy.unwrap());
     let out = run(&["status", &file, "--wait", "1min"]);
     assert!(out.status.success(), "{}{}", text(&out.stdout), text(&out.stderr));
@@ -182,8 +182,8 @@ fn check_lifecycle(dir: &Path) {
     let file = dir.join("two_pc.toml");
     let path = file.to_str().unwrap();
     let (mut running, mut lines) = deploy(path);
-    let said: Vec<String> = lines.by_ref().take_while(|l| !l.contains("\"running\"")).collect();
-    assert_eq!(said.iter().filter(|l| l.contains("\"ready\"")).count(), 4, "{said:?}");
+    let printed: Vec<String> = lines.by_ref().take_while(|l| !l.contains("\"running\"")).collect();
+    assert_eq!(printed.iter().filter(|l| l.contains("\"ready\"")).count(), 4, "{printed:?}");
 
     let out = run(&["call", path, "commit", "pay"]);
     assert_eq!(
@@ -215,7 +215,7 @@ fn check_lifecycle(dir: &Path) {
         let events = events.iter().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         events.filter(|e| e["event"] == "listening").map(|e| e["pid"].to_string()).collect()
     };
-    assert!(Command::new("kill").arg("-9").args(&pids(&said)[..2]).status().unwrap().success());
+    assert!(Command::new("kill").arg("-9").args(&pids(&printed)[..2]).status().unwrap().success());
     let mut events = Vec::new();
     while events.iter().filter(|line: &&String| line.contains("\"ready\"")).count() < 2 {
         events.push(lines.next().expect("it goes on"));
@@ -242,12 +242,12 @@ fn runs_of_workflows() {
     let (mut running, mut lines) = deploy(path);
     assert!(lines.any(|line| line.contains("\"running\"")));
 
-    let runs = |args: &[&str], code: i32, says: &str| {
+    let runs = |args: &[&str], code: i32, prints: &str| {
         let line: Vec<&str> = [&["workflows", args[0], path][..], &args[1..]].concat();
         let out = run(&line);
-        let said = text(&out.stdout) + &text(&out.stderr);
-        assert_eq!(out.status.code(), Some(code), "{line:?}: {said}");
-        assert!(said.contains(says), "{line:?}: {said}");
+        let printed = text(&out.stdout) + &text(&out.stderr);
+        assert_eq!(out.status.code(), Some(code), "{line:?}: {printed}");
+        assert!(printed.contains(prints), "{line:?}: {printed}");
     };
     runs(&["list"], 0, "no runs");
     let out = run(&["call", path, "launch", "order-1", "order", ""]);
@@ -275,7 +275,7 @@ fn workflows_check_detects_incompatible_functions() {
     const APPROVED: Signal<bool> = Signal::new("approved");
     const ORDER: Workflow<u32, bool> = Workflow::new("order");
     const OTHER: Workflow<i64, bool> = Workflow::new("order");
-    let folder = deployment("checked", "");
+    let directory = deployment("checked", "");
     let order = |mut ctx: Ctx, _: u32| async move { ctx.signal(APPROVED).await };
     let sleeps = |mut ctx: Ctx, _: u32| async move {
         ctx.sleep(std::time::Duration::from_secs(1)).await;
@@ -284,7 +284,7 @@ fn workflows_check_detects_incompatible_functions() {
     let other = |mut ctx: Ctx, _: i64| async move { ctx.signal(APPROVED).await };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let workflows = Workflows::open(&folder, [ORDER.is(order)]).await.unwrap();
+        let workflows = Workflows::open(&directory, [ORDER.is(order)]).await.unwrap();
         workflows.start(ORDER, "order-1", 7).await.unwrap();
         while workflows.show("order-1").await.map(|run| run.state)
             != Some(State::Waits("signal approved".into()))
@@ -293,23 +293,23 @@ fn workflows_check_detects_incompatible_functions() {
         }
         // A copy of the data directory names the original's node, so it must not list that node's runs.
         let copy = deployment("copied", "");
-        std::fs::copy(folder.join("workflows.toml"), copy.join("workflows.toml")).unwrap();
+        std::fs::copy(directory.join("workflows.toml"), copy.join("workflows.toml")).unwrap();
         let listed = run(&["workflows", "list", copy.to_str().unwrap()]);
         assert!(text(&listed.stderr).contains("no running program uses"), "{}", text(&listed.stderr));
 
         let check = |definition: Definition| {
             let protocol = anabranch_workflows::protocol([definition]);
-            let line = ["anabranch", "workflows", "check", folder.to_str().unwrap()].map(Into::into);
+            let line = ["anabranch", "workflows", "check", directory.to_str().unwrap()].map(Into::into);
             std::thread::spawn(move || anabranch_cli::run_with(&[protocol], line)).join().unwrap()
         };
         assert_eq!(check(ORDER.is(order)), ExitCode::SUCCESS);
         assert_ne!(check(ORDER.is(sleeps)), ExitCode::SUCCESS, "another step");
         assert_ne!(check(OTHER.is(other)), ExitCode::SUCCESS, "another type");
         workflows.close();
-        let rescaled = run(&["rescale", folder.to_str().unwrap(), "--partitions", "shard=2"]);
+        let rescaled = run(&["rescale", directory.to_str().unwrap(), "--partitions", "shard=2"]);
         assert!(rescaled.status.success(), "{}", text(&rescaled.stderr));
-        let workflows = Workflows::open(&folder, [ORDER.is(order)]).await.unwrap();
-        assert!(workflows.show("order-1").await.is_some() && folder.join("shard.0.1").is_dir());
+        let workflows = Workflows::open(&directory, [ORDER.is(order)]).await.unwrap();
+        assert!(workflows.show("order-1").await.is_some() && directory.join("shard.0.1").is_dir());
         workflows.close();
     });
 }
@@ -396,9 +396,9 @@ fn replace_counts_only_running_voting_members() {
     let all_ready = || assert!(run(&["status", path, "--wait", "5min"]).status.success());
     // Electing a leader may take longer than the command waits.
     let refusal = |node| loop {
-        let said = text(&run(&["replace", path, node]).stderr);
-        if !said.contains("no leader reports") {
-            break said;
+        let printed = text(&run(&["replace", path, node]).stderr);
+        if !printed.contains("no leader reports") {
+            break printed;
         }
     };
     all_ready();
@@ -419,15 +419,15 @@ fn replace_counts_only_running_voting_members() {
 fn a_node_joins_moves_with_its_disk_and_leaves() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("members");
     let _ = std::fs::remove_dir_all(&dir);
-    let write = |folder: &str, last: &str| -> String {
+    let write = |directory: &str, last: &str| -> String {
         let rest =
             "protocol = \"two_pc\"\n[roles.coordinator]\ninstances = 1\naddresses = [\"127.84.0.2:7000\"]\n";
         let text = format!(
             "{rest}[roles.participant]\ninstances = 2\nspare = 1\naddresses = [\"127.84.0.2:7001\", \"{last}\"]\n"
         );
-        std::fs::create_dir_all(dir.join(folder)).unwrap();
-        let file = dir.join(folder).join("two_pc.toml");
-        std::fs::write(&file, format!("insecure = true\n{text}{PATIENT}")).unwrap();
+        std::fs::create_dir_all(dir.join(directory)).unwrap();
+        let file = dir.join(directory).join("two_pc.toml");
+        std::fs::write(&file, format!("insecure = true\n{text}{LONG_TIMEOUT}")).unwrap();
         file.display().to_string()
     };
     let (first, second) = (write("first", "127.84.0.3:7000"), write("second", "127.84.0.3:7000"));
@@ -437,40 +437,44 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
         assert_eq!(node.0.wait().unwrap().code(), Some(0));
     };
-    let says = |line: &[&str], expect: &str| {
+    let prints = |line: &[&str], expect: &str| {
         let out = run(line);
-        let said = text(&out.stdout);
-        assert!(out.status.success() && said.starts_with(expect), "{line:?}: {said}{}", text(&out.stderr));
+        let printed = text(&out.stdout);
+        assert!(
+            out.status.success() && printed.starts_with(expect),
+            "{line:?}: {printed}{}",
+            text(&out.stderr)
+        );
     };
     let mut rest = start(&["deploy", &first]);
-    says(&["status", &first, "--wait", "1min"], "two_pc: 2 of 2 nodes ready");
-    says(&["call", &first, "commit", "an empty seat does not vote"], "committed = false");
+    prints(&["status", &first, "--wait", "1min"], "two_pc: 2 of 2 nodes ready");
+    prints(&["call", &first, "commit", "an empty seat does not vote"], "committed = false");
 
-    says(&["member", "add", &first, "participant.1"], "participant.1 can join at 127.84.0.3:7000");
+    prints(&["member", "add", &first, "participant.1"], "participant.1 can join at 127.84.0.3:7000");
     let mut node = start(&["node", &second, "participant.1"]);
-    says(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
-    says(&["call", &first, "commit", "all vote"], "committed = true");
+    prints(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
+    prints(&["call", &first, "commit", "all vote"], "committed = true");
 
     let taken = run(&["member", "move", &first, "participant.1", "127.84.0.2:7001"]);
     assert!(text(&taken.stderr).contains("is the address of participant.0"), "{}", text(&taken.stderr));
     stop(&mut node);
-    let goes_on = "participant.1 has moved to 127.84.0.4:7000: start it there";
-    says(&["member", "move", &first, "participant.1", "127.84.0.4:7000"], goes_on);
+    let expected_move = "participant.1 has moved to 127.84.0.4:7000: start it there";
+    prints(&["member", "move", &first, "participant.1", "127.84.0.4:7000"], expected_move);
     write("second", "127.84.0.4:7000");
     let mut node = start(&["node", &second, "participant.1"]);
-    says(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
-    says(&["call", &first, "commit", "all vote again"], "committed = true");
+    prints(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
+    prints(&["call", &first, "commit", "all vote again"], "committed = true");
     // On a machine that does not know of the move.
     let third = write("third", "127.84.0.3:7000");
-    says(&["status", &third, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
-    says(&["inspect", &third, "participant.1"], "participant.1: incarnation");
-    says(&["member", "add", &third, "participant.1"], "participant.1 is running at 127.84.0.4:7000");
+    prints(&["status", &third, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
+    prints(&["inspect", &third, "participant.1"], "participant.1: incarnation");
+    prints(&["member", "add", &third, "participant.1"], "participant.1 is running at 127.84.0.4:7000");
     let twice = run(&["deploy", &first]);
     assert!(text(&twice.stderr).contains("another `deploy` is already running"), "{}", text(&twice.stderr));
 
-    says(&["member", "remove", &first, "participant.1"], "participant.1 has left");
+    prints(&["member", "remove", &first, "participant.1"], "participant.1 has left");
     assert_ne!(node.0.wait().unwrap().code(), Some(0), "it ends by itself, and says why");
-    says(&["status", &first, "--wait", "1min"], "two_pc: 2 of 2 nodes ready");
+    prints(&["status", &first, "--wait", "1min"], "two_pc: 2 of 2 nodes ready");
     stop(&mut rest);
 }
 
@@ -488,14 +492,14 @@ fn other_targets_get_files_from_the_same_deployment() {
         assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
         text(&out.stdout)
     };
-    let said = write("two_pc.toml", "systemd");
+    let printed = write("two_pc.toml", "systemd");
     assert!(
-        said.contains(
+        printed.contains(
             "on 127.0.0.1:\n  sh install.sh deployment.toml tls/authority.pem tls/coordinator.0.pem tls/participant.0.pem\n  \
              /usr/local/bin/anabranch init /etc/anabranch/two-pc/deployment.toml coordinator.0 participant.0    \
              # only the first time\n  systemctl enable --now two-pc@coordinator.0 two-pc@participant.0\n"
         ),
-        "{said}"
+        "{printed}"
     );
     assert!(dir.join("systemd/two-pc@.service").exists());
     write("two_pc.toml", "compose");
@@ -516,7 +520,7 @@ fn other_targets_get_files_from_the_same_deployment() {
     assert!(!manifests.contains("{"), "no hole is left: {manifests}");
 
     std::fs::write(path("plain.toml"), format!("protocol = \"two_pc\"\n{roles}")).unwrap();
-    let said =
+    let printed =
         text(&run(&["deploy", &path("plain.toml"), "--target", "compose", "--out", &path("plain")]).stderr);
-    assert!(said.contains("plain.toml: other machines can reach"), "{said}");
+    assert!(printed.contains("plain.toml: other machines can reach"), "{printed}");
 }

@@ -11,8 +11,8 @@ roles.replica = { instances = 1, addresses = ['127.91.0.1:7002'] }
 
 /// The status and the body of a response.
 fn curl(dir: &Workdir, arguments: &str) -> (u16, Value) {
-    let said = dir.run(&format!("curl -sS -w ' %{{http_code}}' {arguments}"));
-    let (body, status) = said.trim_end().rsplit_once(' ').unwrap();
+    let printed = dir.run(&format!("curl -sS -w ' %{{http_code}}' {arguments}"));
+    let (body, status) = printed.trim_end().rsplit_once(' ').unwrap();
     (status.parse().unwrap(), serde_json::from_str(body).unwrap_or_else(|_| json!(body)))
 }
 
@@ -119,12 +119,12 @@ fn it_follows_restarted_nodes_and_drains() {
 
     let status = dir.run("anabranch status d.toml --format json | grep -F participant.0 | tail -n 1");
     let participant = serde_json::from_str::<Value>(&status).unwrap()["stats"]["pid"].take();
-    let said = dir.run(&format!(
+    let printed = dir.run(&format!(
         "kill -STOP {participant}; {} & sleep 1; kill {}; sleep 1; kill -CONT {participant}; wait",
         commit.replace("-m 3", ""),
         gateway.0.id()
     ));
-    assert_eq!(said, "{\"committed\":true}\n");
+    assert_eq!(printed, "{\"committed\":true}\n");
     assert!(gateway.0.wait().unwrap().success());
 }
 

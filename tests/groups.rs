@@ -50,14 +50,14 @@ fn survivors_reset_within_their_processes() {
         dir.until("anabranch status client/d.toml", waits);
         dir.until("cat coordinator.0.0.log", waits);
         let _part = dir.serve("deploy", "anabranch deploy broadcaster.0/d.toml broadcaster.0");
-        let lives = || [1, 2, 3].map(|node| process_and_incarnation(&dir, NODES[node]));
-        let [second, part, participant] = lives();
+        let incarnations = || [1, 2, 3].map(|node| process_and_incarnation(&dir, NODES[node]));
+        let [second, part, participant] = incarnations();
         assert_eq!(dir.run(COMMIT), "committed = true\n");
 
         drop(first);
         let _first = start(&dir, NODES[0]);
         assert_eq!(
-            lives(),
+            incarnations(),
             [[second[0], second[1] + 1], [part[0], part[1] + 1], participant],
             "{durability}"
         );
@@ -95,8 +95,8 @@ fn intact_partitions_keep_their_decisions() {
     let _calls =
         Vec::from_iter((0..16).map(|n| dir.serve("calls", &COMMIT.replace("pay", &format!("pay{n}")))));
     let count = |node: &str, table: &str| {
-        let said = dir.run(&format!("anabranch inspect client/d.toml {node} {table} --format json"));
-        serde_json::from_str::<serde_json::Value>(&said).unwrap()["count"].as_u64().unwrap() as usize
+        let printed = dir.run(&format!("anabranch inspect client/d.toml {node} {table} --format json"));
+        serde_json::from_str::<serde_json::Value>(&printed).unwrap()["count"].as_u64().unwrap() as usize
     };
     while count(NODES[0], "active") + count(NODES[1], "active") < 16 {}
     signal("STOP", &first);
@@ -110,8 +110,11 @@ fn intact_partitions_keep_their_decisions() {
     let intact = count(NODES[1], "owed");
     drop((participant, part, first));
 
-    let said = dir.run(&format!("rm -r {}/data; {} --force", NODES[0], replace(NODES[0])));
-    assert!(said.contains("keep their data: coordinator.0.1") && !said.contains("--force"), "{said}");
+    let printed = dir.run(&format!("rm -r {}/data; {} --force", NODES[0], replace(NODES[0])));
+    assert!(
+        printed.contains("keep their data: coordinator.0.1") && !printed.contains("--force"),
+        "{printed}"
+    );
     let _restarted = [0, 2, 3].map(|node| start(&dir, NODES[node]));
     dir.run(READY);
     while count(NODES[3], "prepared") > 0 {}

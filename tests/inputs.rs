@@ -49,11 +49,15 @@ fn in_macro(bare: &str) -> String {
 fn source_files_are_read_alike_however_they_are_saved() {
     let wrong = "protocol p; role n; at m {}\nmessage m(x: u64) to nobody;\n";
     for (text, code) in [(BARE.to_string(), 0), (in_macro(BARE), 0), (wrong.to_string(), 1)] {
-        for verb in ["check", "explain", "graph"] {
-            let clean = with_files(&[("p.rs", &text)], &[verb, "p.rs"]);
+        for subcommand in ["check", "explain", "graph"] {
+            let clean = with_files(&[("p.rs", &text)], &[subcommand, "p.rs"]);
             assert_eq!(clean.0, Some(code), "{}", clean.1);
             for saved in saved_forms(&text) {
-                assert_eq!(with_files(&[("p.rs", &saved)], &[verb, "p.rs"]), clean, "{verb} {saved:?}");
+                assert_eq!(
+                    with_files(&[("p.rs", &saved)], &[subcommand, "p.rs"]),
+                    clean,
+                    "{subcommand} {saved:?}"
+                );
             }
         }
     }
@@ -142,9 +146,9 @@ fn source_beyond_the_limits_is_refused() {
     ];
     for (bare, limit) in cases {
         for text in [in_macro(&bare), bare] {
-            for verb in ["check", "explain", "graph"] {
-                let (code, said) = with_files(&[("p.rs", &text)], &[verb, "p.rs"]);
-                assert!(code == Some(1) && said.contains(limit), "{verb}: {code:?} {said}");
+            for subcommand in ["check", "explain", "graph"] {
+                let (code, printed) = with_files(&[("p.rs", &text)], &[subcommand, "p.rs"]);
+                assert!(code == Some(1) && printed.contains(limit), "{subcommand}: {code:?} {printed}");
             }
         }
     }
@@ -192,8 +196,8 @@ fn a_deployment_beyond_the_limits_is_refused() {
         let file = format!(
             "protocol = \"workflows\"\ninsecure = true\n[roles.shard]\ninstances = {instances}\npartitions = {partitions}\n"
         );
-        let (code, said) =
+        let (code, printed) =
             with_files(&[("d.toml", &file)], &["deploy", "d.toml", "--target", "compose", "--out", "out"]);
-        assert!(code == Some(2) && said.contains(limit), "{code:?} {said}");
+        assert!(code == Some(2) && printed.contains(limit), "{code:?} {printed}");
     }
 }

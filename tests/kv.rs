@@ -129,7 +129,7 @@ fn nodes_are_killed_and_come_back() {
 
     // A node that lost its data directory restarts with empty state only after `replace`.
     let lost = dir.join("acceptor.1");
-    std::fs::remove_dir_all(&lost).expect("it has a folder");
+    std::fs::remove_dir_all(&lost).expect("it has a directory");
     let (mut running, ..) = start(&dir);
     let twice = Command::new(BIN)
         .args(["kv", "--port", "0", "--dir"])
@@ -167,14 +167,18 @@ fn a_backup_is_restored() {
     let _ = std::fs::remove_dir_all(&dir);
     let (_running, port, _) = start(&dir);
     let file = dir.join("backup");
-    let output = |verb: &str| {
+    let output = |subcommand: &str| {
         let port = port.to_string();
-        let run =
-            Command::new(BIN).arg("kv").args(verb.split(' ')).args(["--port", &port]).arg(&file).output();
+        let run = Command::new(BIN)
+            .arg("kv")
+            .args(subcommand.split(' '))
+            .args(["--port", &port])
+            .arg(&file)
+            .output();
         run.expect("the command starts")
     };
-    let run = |verb: &str| {
-        let run = output(verb);
+    let run = |subcommand: &str| {
+        let run = output(subcommand);
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
         String::from_utf8(run.stdout).expect("text")
     };
@@ -199,8 +203,8 @@ fn a_backup_is_restored() {
     let append = format!("*3\r\n$6\r\nAPPEND\r\n$4\r\nlong\r\n$3000000\r\n{}\r\n", "x".repeat(3_000_000));
     ask(&mut socket, &append.repeat(3), ":3000000\r\n:6000000\r\n:9000000\r\n");
     ask(&mut socket, "EXPIRE h 1000\r\n", ":1\r\n");
-    for verb in ["backup --force", "restore --merge"] {
-        std::thread::scope(|threads| (0..3).for_each(|_| _ = threads.spawn(|| run(verb))));
+    for subcommand in ["backup --force", "restore --merge"] {
+        std::thread::scope(|threads| (0..3).for_each(|_| _ = threads.spawn(|| run(subcommand))));
     }
     ask(
         &mut socket,
@@ -227,7 +231,7 @@ fn foreign_or_misordered_shards_are_refused() {
         let text = std::fs::read_to_string(dir.join(group).join("kv.toml")).expect("it was written");
         let old = text.replace(&format!("kv{id}-{group}-of-2"), &format!("kv-{group}"));
         for (place, text) in [(&apart, text), (&earlier, old)] {
-            std::fs::create_dir_all(place.join(group)).expect("a folder");
+            std::fs::create_dir_all(place.join(group)).expect("a directory");
             std::fs::write(place.join(group).join("kv.toml"), text).expect("written");
         }
     }
@@ -265,10 +269,10 @@ fn foreign_or_misordered_shards_are_refused() {
     assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("the file is damaged"));
     std::fs::write(dir.join("cluster"), cluster).expect("written");
 
-    std::fs::remove_dir_all(dir.join("1")).expect("it has a folder");
+    std::fs::remove_dir_all(dir.join("1")).expect("it has a directory");
     assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("would lose the shard's keys"));
-    std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a folder");
-    std::fs::create_dir(dir.join("1/replica.0")).expect("a folder");
+    std::fs::create_dir_all(dir.join("1/proposer.0")).expect("a directory");
+    std::fs::create_dir(dir.join("1/replica.0")).expect("a directory");
     assert!(refused(kv().arg("--dir").arg(&dir).args(options)).contains("would lose the shard's keys"));
     std::fs::remove_dir(dir.join("1/replica.0")).expect("it is empty");
     let (_running, port, _) = start_with(&dir, &options);
@@ -329,10 +333,10 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     assert_eq!(nodes.len(), count);
     let mut socket = connect(port);
     ask(&mut socket, "INCR n\r\n", ":1\r\n");
-    let member = |verb: &str, node: &str| {
-        let run = Command::new(BIN).args(["member", verb]).arg(dir.join("kv.toml")).arg(node).output();
+    let member = |subcommand: &str, node: &str| {
+        let run = Command::new(BIN).args(["member", subcommand]).arg(dir.join("kv.toml")).arg(node).output();
         let run = run.expect("the command starts");
-        assert!(run.status.success(), "{verb} {node}: {}", String::from_utf8_lossy(&run.stderr));
+        assert!(run.status.success(), "{subcommand} {node}: {}", String::from_utf8_lossy(&run.stderr));
     };
     let mut n = 1;
     for role in ["acceptor", "replica"] {
@@ -351,9 +355,9 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
 
     // Without the membership files, the initial nodes must not restart with empty state.
     let lost = dir.join("lost");
-    std::fs::create_dir(&lost).expect("a folder");
+    std::fs::create_dir(&lost).expect("a directory");
     let shift = |from: &Path, to: &Path| {
-        for name in std::fs::read_dir(from).expect("a folder").flatten().map(|entry| entry.file_name()) {
+        for name in std::fs::read_dir(from).expect("a directory").flatten().map(|entry| entry.file_name()) {
             if name == "acceptor.0" || name.to_string_lossy().ends_with(".directory") {
                 std::fs::rename(from.join(&name), to.join(&name)).expect("it is there");
             }
@@ -395,7 +399,7 @@ fn a_start_with_other_member_slots_leaves_the_file_unchanged() {
     let file = || std::fs::read_to_string(dir.join("kv.toml")).expect("it is there");
     let before = file();
     std::fs::write(dir.join("cluster"), "--nodes 3 --spare 0").expect("written");
-    let said = refused(kv().arg("--dir").arg(&dir));
-    assert!(said.contains("describes `kv` with 4 member slots per role"), "{said}");
+    let printed = refused(kv().arg("--dir").arg(&dir));
+    assert!(printed.contains("describes `kv` with 4 member slots per role"), "{printed}");
     assert_eq!(file(), before);
 }

@@ -11,7 +11,7 @@
 //! is logged. The seed determines the faults' timing, but not the nodes' behaviour. The run fails if
 //!
 //! - the clients' history is not linearizable, or an acknowledged write is missing at the end,
-//! - no request gets a response for [`PATIENCE`] although at most one machine is faulty,
+//! - no request gets a response for [`TIMEOUT`] although at most one machine is faulty,
 //! - a node exits although its machine had no fault,
 //! - not all nodes are ready again after the last fault.
 //!
@@ -55,7 +55,7 @@ const MACHINES: usize = 3;
 const ROLES: [&str; 3] = ["proposer", "acceptor", "replica"];
 const CLIENTS: usize = 16;
 /// The longest allowed time without any response while at most one machine is faulty.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a machine still counts as faulty after a fault has ended.
 const RECOVERY: Duration = Duration::from_secs(10);
 
@@ -130,7 +130,7 @@ struct Shared {
     until: AtomicU64,
     answered: AtomicU64,
     /// The time until which more than one machine counts as faulty, in milliseconds.
-    excused: AtomicU64,
+    faulty_until: AtomicU64,
     wrong: Mutex<Vec<String>>,
 }
 
@@ -141,18 +141,18 @@ impl Shared {
             over: AtomicBool::new(false),
             until: AtomicU64::new(0),
             answered: AtomicU64::new(0),
-            excused: AtomicU64::new(0),
+            faulty_until: AtomicU64::new(0),
             wrong: Mutex::new(Vec::new()),
         })
     }
     fn now(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
     }
-    fn say(&self, what: &str) {
+    fn log(&self, what: &str) {
         println!("{:>8.1} s  {what}", self.now() as f64 / 1000.0);
     }
     fn wrong(&self, what: String) {
-        self.say(&format!("WRONG: {what}"));
+        self.log(&format!("WRONG: {what}"));
         self.wrong.lock().unwrap().push(what);
     }
 }
@@ -164,7 +164,7 @@ struct Machine {
     /// The mount point of the disk.
     dir: PathBuf,
     supervisor: Option<Child>,
-    heard: Option<JoinHandle<()>>,
+    log_reader: Option<JoinHandle<()>>,
     /// The process id of each node by name, as the supervisor reports them.
     nodes: Arc<Mutex<BTreeMap<String, String>>>,
     /// The end of the machine's latest fault, in milliseconds. It may be in the future.
@@ -185,7 +185,7 @@ impl World {
         let dir = std::env::temp_dir().join(format!("anabranch-faults-{id}"));
         let (bridge, subnet) = (format!("af{id}"), format!("10.83.{}", id % 256));
         let file = dir.join("kv.toml");
-        std::fs::create_dir_all(&dir).expect("a folder for the run");
+        std::fs::create_dir_all(&dir).expect("a directory for the run");
         let mut text = String::from(
             "protocol = \"multi_paxos\"\ntls = \"tls\"\n[params]\nkeep = 2000\n[limits]\nsnapshot_bytes = 1000000\n",
         );
@@ -212,7 +212,7 @@ impl World {
                 address: address.clone(),
                 dir: disk.clone(),
                 supervisor: None,
-                heard: None,
+                log_reader: None,
                 nodes: Arc::default(),
                 faulty_until: Arc::default(),
             });
@@ -252,7 +252,7 @@ impl World {
         let (nodes, faulty_until, shared, mut events) =
             (machine.nodes.clone(), machine.faulty_until.clone(), self.shared.clone(), log("events"));
         machine.supervisor = Some(supervisor);
-        machine.heard = Some(spawn(move || {
+        machine.log_reader = Some(spawn(move || {
             for line in lines {
                 let _ = writeln!(events, "{} {line}", shared.now());
                 let event: serde_json::Value = serde_json::from_str(&line).expect("an object a line");
@@ -261,10 +261,10 @@ impl World {
                     "listening" => _ = nodes.lock().unwrap().insert(text("node"), event["pid"].to_string()),
                     "ended" => {
                         nodes.lock().unwrap().remove(&text("node"));
-                        let told = format!("{} ended: {}", text("node"), text("how"));
+                        let message = format!("{} ended: {}", text("node"), text("how"));
                         match faulty_until.load(Relaxed) + RECOVERY.as_millis() as u64 > shared.now() {
-                            true => shared.say(&told),
-                            false => shared.wrong(format!("{told}, and nothing was done to it")),
+                            true => shared.log(&message),
+                            false => shared.wrong(format!("{message}, and nothing was done to it")),
                         }
                     }
                     _ => {}
@@ -280,7 +280,7 @@ impl World {
             let _ = sh(&format!("kill -{signal} {}", supervisor.id()));
             let _ = supervisor.wait();
             // The supervisor's output is closed when the last node has exited.
-            let _ = machine.heard.take().expect("heard since it began").join();
+            let _ = machine.log_reader.take().expect("heard since it began").join();
             machine.nodes.lock().unwrap().clear();
         }
     }
@@ -302,12 +302,12 @@ impl World {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
-                interrupted.say("interrupted: stopping gracefully");
+                interrupted.log("interrupted: stopping gracefully");
                 interrupted.until.store(0, Relaxed);
             }
         });
         self.inject_faults(&deployment, seed);
-        shared.say("no more faults");
+        shared.log("no more faults");
         if let Err(error) = sh(&format!("{status} --wait 2min")) {
             shared.wrong(format!("not all nodes recovered: {error}"));
         }
@@ -321,41 +321,41 @@ impl World {
 
     /// Injects and heals faults until the time is up.
     fn inject_faults(&self, deployment: &Deployment, seed: u64) {
-        let (shared, mut dice) = (&self.shared, Rng::part(seed, 1000));
+        let (shared, mut rng) = (&self.shared, Rng::part(seed, 1000));
         // For each active fault: when to heal it, its machine, and the command that heals it.
-        let mut cures: Vec<(u64, usize, String)> = Vec::new();
+        let mut repairs: Vec<(u64, usize, String)> = Vec::new();
         // A node that has lost its disk and has not recovered yet.
         let mut lost: Option<(usize, &str, u64)> = None;
-        while shared.now() < shared.until.load(Relaxed) || !cures.is_empty() || lost.is_some() {
+        while shared.now() < shared.until.load(Relaxed) || !repairs.is_empty() || lost.is_some() {
             sleep(Duration::from_millis(100));
             let (now, until) = (shared.now(), shared.until.load(Relaxed));
-            while let Some(due) = cures.iter().position(|cure| cure.0 <= now) {
-                let (_, i, cure) = cures.swap_remove(due);
-                shared.say(&format!("m{i}: over: {cure}"));
-                match &*cure {
+            while let Some(due) = repairs.iter().position(|repair| repair.0 <= now) {
+                let (_, i, repair) = repairs.swap_remove(due);
+                shared.log(&format!("m{i}: over: {repair}"));
+                match &*repair {
                     "launch" => self.launch(i),
                     // The process may have exited in the meantime.
-                    cure => _ = sh(cure),
+                    repair => _ = sh(repair),
                 }
             }
             if let Some((i, role, since)) = lost {
                 self.mark_faulty(i, now);
                 if has_recovered(deployment, i, role) {
-                    shared.say(&format!("m{i}: {role}.{i} has recovered"));
+                    shared.log(&format!("m{i}: {role}.{i} has recovered"));
                     lost = None;
                 } else if now > since + 180_000 {
                     return shared.wrong(format!("{role}.{i} does not recover"));
                 }
             }
-            if now >= until || !dice.percent(5) {
+            if now >= until || !rng.percent(5) {
                 continue;
             }
             // Most faults hit one machine, which is chosen again every minute. A few hit any machine.
-            let i = match dice.percent(15) {
-                true => dice.below(MACHINES),
+            let i = match rng.percent(15) {
+                true => rng.below(MACHINES),
                 false => Rng::part(seed, 2000 + now / 60_000).below(MACHINES),
             };
-            let (role, length) = (*dice.pick(&ROLES), [300, 2000, 8000, 20_000][dice.below(4)]);
+            let (role, length) = (*rng.pick(&ROLES), [300, 2000, 8000, 20_000][rng.below(4)]);
             let (net, dir, address, pid, up) = {
                 let machine = &self.machines.lock().unwrap()[i];
                 let pid = machine.nodes.lock().unwrap().get(&format!("{role}.{i}")).cloned();
@@ -367,10 +367,10 @@ impl World {
                     machine.supervisor.is_some(),
                 )
             };
-            let from = &self.machines.lock().unwrap()[dice.below(MACHINES)].address.clone();
+            let from = &self.machines.lock().unwrap()[rng.below(MACHINES)].address.clone();
             let nft = |rule: &str| network::filter(&net, rule);
             let whole = network::heal(&net);
-            let (what, command, cure) = match dice.below(13) {
+            let (what, command, repair) = match rng.below(13) {
                 0 | 1 if !pid.is_empty() => {
                     (format!("{role}.{i} is killed"), format!("kill -9 {pid}"), String::new())
                 }
@@ -384,7 +384,7 @@ impl World {
                     (format!("hears nothing of {from}"), nft(&format!("ip saddr {from} drop")), whole)
                 }
                 6 => {
-                    let percent = [3, 20, 60][dice.below(3)];
+                    let percent = [3, 20, 60][rng.below(3)];
                     (
                         format!("loses {percent}% of all packets"),
                         nft(&format!("numgen random mod 100 < {percent} drop")),
@@ -400,21 +400,21 @@ impl World {
                     ),
                     format!("rm {dir}/full"),
                 ),
-                9 if up && !cures.iter().any(|cure| cure.1 == i) => {
-                    shared.say(&format!("m{i}: the supervisor is killed"));
+                9 if up && !repairs.iter().any(|repair| repair.1 == i) => {
+                    shared.log(&format!("m{i}: the supervisor is killed"));
                     self.mark_faulty(i, now + length);
                     self.end(i, "KILL");
-                    cures.push((now + length, i, "launch".into()));
+                    repairs.push((now + length, i, "launch".into()));
                     continue;
                 }
                 // Never lose two disks at once: operators must replace nodes one at a time.
-                10 if up && lost.is_none() && !cures.iter().any(|cure| cure.1 == i) => {
-                    shared.say(&format!("m{i}: {role}.{i} loses its data directory and is replaced"));
+                10 if up && lost.is_none() && !repairs.iter().any(|repair| repair.1 == i) => {
+                    shared.log(&format!("m{i}: {role}.{i} loses its data directory and is replaced"));
                     self.mark_faulty(i, now + 20_000);
                     self.end(i, "TERM");
                     must(&format!("rm -r {dir}/data/{role}.{i}"));
                     self.launch(i);
-                    sleep(Duration::from_millis(dice.below(3000) as u64));
+                    sleep(Duration::from_millis(rng.below(3000) as u64));
                     if let Err(error) =
                         sh(&format!("{} replace --force {dir}/kv.toml {role}.{i}", self.program.display()))
                     {
@@ -425,10 +425,10 @@ impl World {
                     continue;
                 }
                 11 => {
-                    let port = 7000 + dice.below(3);
-                    shared.say(&format!("m{i}: garbage is sent to port {port}"));
-                    let mut dice = Rng::new(dice.word());
-                    spawn(move || send_garbage(&format!("{address}:{port}"), &mut dice));
+                    let port = 7000 + rng.below(3);
+                    shared.log(&format!("m{i}: garbage is sent to port {port}"));
+                    let mut rng = Rng::new(rng.word());
+                    spawn(move || send_garbage(&format!("{address}:{port}"), &mut rng));
                     continue;
                 }
                 // Start the node on a second machine too, from a copy of the deployment file with another address.
@@ -437,7 +437,7 @@ impl World {
                         let machine = &self.machines.lock().unwrap()[(i + 1) % MACHINES];
                         (machine.net.clone(), machine.address.clone())
                     };
-                    shared.say(&format!("m{i}: {role}.{i} is started a second time, at {at}"));
+                    shared.log(&format!("m{i}: {role}.{i} is started a second time, at {at}"));
                     let twin = self.dir.join(format!("twin-{now}"));
                     let (own, twin, program) = (self.dir.display(), twin.display(), self.program.display());
                     let port = 7000 + ROLES.iter().position(|name| *name == role).expect("a role");
@@ -448,28 +448,28 @@ impl World {
                     let shared = shared.clone();
                     spawn(move || {
                         shared
-                            .say(&format!("the second {role}.{i}: {}", sh(&start).unwrap_or_default().trim()))
+                            .log(&format!("the second {role}.{i}: {}", sh(&start).unwrap_or_default().trim()))
                     });
                     continue;
                 }
                 _ => continue,
             };
-            // Skip a fault that is already active, because the first cure would end both. Also skip a second disk
+            // Skip a fault that is already active, because the first repair would end both. Also skip a second disk
             // fault, because a hung disk accepts no changes.
             let busy = |(_, at, other): &(u64, usize, String)| {
-                *at == i && (*other == cure || other.contains(&dir) && cure.contains(&dir))
+                *at == i && (*other == repair || other.contains(&dir) && repair.contains(&dir))
             };
-            if !cure.is_empty() && cures.iter().any(busy) {
+            if !repair.is_empty() && repairs.iter().any(busy) {
                 continue;
             }
-            let length = if cure.is_empty() { 0 } else { length };
+            let length = if repair.is_empty() { 0 } else { length };
             self.mark_faulty(i, now + length);
             match sh(&command) {
-                Ok(_) => shared.say(&format!("m{i}: {what}, for {:.1} s", length as f64 / 1000.0)),
-                Err(error) => shared.say(&format!("m{i}: could not be done: {error}")),
+                Ok(_) => shared.log(&format!("m{i}: {what}, for {:.1} s", length as f64 / 1000.0)),
+                Err(error) => shared.log(&format!("m{i}: could not be done: {error}")),
             }
-            if !cure.is_empty() {
-                cures.push((shared.now() + length, i, cure));
+            if !repair.is_empty() {
+                repairs.push((shared.now() + length, i, repair));
             }
         }
     }
@@ -482,7 +482,7 @@ impl World {
         ends.sort_unstable();
         let both = ends[MACHINES - 2] + RECOVERY.as_millis() as u64;
         if both > self.shared.now() {
-            self.shared.excused.fetch_max(both, Relaxed);
+            self.shared.faulty_until.fetch_max(both, Relaxed);
         }
     }
 }
@@ -523,15 +523,15 @@ fn has_recovered(deployment: &Deployment, i: usize, role: &str) -> bool {
 }
 
 /// Sends random bytes to a node's port, like a port scanner.
-fn send_garbage(address: &str, dice: &mut Rng) {
+fn send_garbage(address: &str, rng: &mut Rng) {
     let mut kept = Vec::new();
     for _ in 0..100 {
         let Ok(mut socket) = TcpStream::connect(address) else { continue };
         let _ = socket.set_read_timeout(Some(Duration::from_millis(20)));
-        let mut bytes: Vec<u8> = (0..dice.below(3000)).map(|_| dice.word() as u8).collect();
-        if dice.percent(50) {
+        let mut bytes: Vec<u8> = (0..rng.below(3000)).map(|_| rng.word() as u8).collect();
+        if rng.percent(50) {
             // The start of a TLS handshake.
-            bytes.splice(0..0, [22, 3, 1, dice.below(64) as u8, dice.word() as u8, 1]);
+            bytes.splice(0..0, [22, 3, 1, rng.below(64) as u8, rng.word() as u8, 1]);
         }
         let _ = socket.write_all(&bytes);
         let _ = socket.read(&mut [0; 100]);

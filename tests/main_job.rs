@@ -5,9 +5,9 @@ use std::process::Command;
 
 fn anabranch(args: &[&str]) -> String {
     let out = Command::new(env!("CARGO_BIN_EXE_anabranch")).args(args).output().unwrap();
-    let said = String::from_utf8_lossy(&out.stdout).into_owned();
-    assert!(out.status.success(), "{said}{}", String::from_utf8_lossy(&out.stderr));
-    said
+    let printed = String::from_utf8_lossy(&out.stdout).into_owned();
+    assert!(out.status.success(), "{printed}{}", String::from_utf8_lossy(&out.stderr));
+    printed
 }
 
 #[test]
@@ -15,8 +15,8 @@ fn two_phase_commit_is_rewritten_compared_and_measured() {
     let out = tempfile::tempdir().unwrap();
     let source = "protocols/two_pc/src";
     let (rules, plan) = (format!("{source}/lib.rs"), format!("{source}/two_pc_scaled.plan.toml"));
-    let said = anabranch(&["rewrite", &rules, "--plan", &plan, "--out", out.path().to_str().unwrap()]);
-    assert!(said.contains("matched"), "{said}");
+    let printed = anabranch(&["rewrite", &rules, "--plan", &plan, "--out", out.path().to_str().unwrap()]);
+    assert!(printed.contains("matched"), "{printed}");
 
     // The command is built with the checked-in result, so that is what `bench` deploys.
     let protocol = |path: std::path::PathBuf| {
@@ -31,11 +31,12 @@ fn two_phase_commit_is_rewritten_compared_and_measured() {
     assert_eq!(written.relations, shipped.relations);
 
     let quickly = ["--clients", "4", "--rounds", "1", "--duration", "0.5", "--partitions", "2"];
-    let said = anabranch(&[&["bench", "two_pc", "two_pc_scaled", "--format", "json"], &quickly[..]].concat());
-    let report: serde_json::Value = serde_json::from_str(&said).unwrap();
+    let printed =
+        anabranch(&[&["bench", "two_pc", "two_pc_scaled", "--format", "json"], &quickly[..]].concat());
+    let report: serde_json::Value = serde_json::from_str(&printed).unwrap();
     let comparison = &report["comparisons"][0];
     for side in ["base", "scaled"] {
-        assert!(comparison[side]["throughput"].as_f64().is_some_and(|n| n > 0.0), "{said}");
-        assert_eq!(comparison[side]["failed"], 0, "{said}");
+        assert!(comparison[side]["throughput"].as_f64().is_some_and(|n| n > 0.0), "{printed}");
+        assert_eq!(comparison[side]["failed"], 0, "{printed}");
     }
 }

@@ -28,33 +28,36 @@ fn a_new_crate_works() {
             .env_remove("ANABRANCH_PATH")
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr);
-        (out.status.code(), said)
+        let printed =
+            String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr);
+        (out.status.code(), printed)
     };
-    let (code, said) = cargo(&["test", "--offline", "--quiet"]);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("1 passed") && !said.contains("warning"), "{said}");
+    let (code, printed) = cargo(&["test", "--offline", "--quiet"]);
+    assert_eq!(code, Some(0), "{printed}");
+    assert!(printed.contains("1 passed") && !printed.contains("warning"), "{printed}");
 
-    let (code, said) = cargo(&["run", "--offline", "--quiet", "--", "verify", "kv"]);
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("write `cargo anabranch`"), "{said}");
-    let (_, said) = cargo(&["run", "--offline", "--quiet", "--", "--help"]);
-    let is_marked = |verb: &str| {
-        said.lines().any(|l| l.trim_start().starts_with(verb) && l.contains("`cargo anabranch`"))
+    let (code, printed) = cargo(&["run", "--offline", "--quiet", "--", "verify", "kv"]);
+    assert_eq!(code, Some(2), "{printed}");
+    assert!(printed.contains("write `cargo anabranch`"), "{printed}");
+    let (_, printed) = cargo(&["run", "--offline", "--quiet", "--", "--help"]);
+    let is_marked = |subcommand: &str| {
+        printed.lines().any(|l| l.trim_start().starts_with(subcommand) && l.contains("`cargo anabranch`"))
     };
-    assert!(is_marked("verify") && !is_marked("deploy"), "{said}");
+    assert!(is_marked("verify") && !is_marked("deploy"), "{printed}");
     let tree = ["tree", "--offline", "--edges", "normal,build", "--prefix", "none"];
-    let (_, said) = cargo(&[&tree[..], &["--features", "tools"]].concat());
-    assert!(said.contains("anabranch-verifier") && !said.contains("anabranch-campaigns"), "{said}");
-    let (_, said) = cargo(&[&tree[..], &["--features", "tls,log-storage"]].concat());
+    let (_, printed) = cargo(&[&tree[..], &["--features", "tools"]].concat());
+    assert!(printed.contains("anabranch-verifier") && !printed.contains("anabranch-campaigns"), "{printed}");
+    let (_, printed) = cargo(&[&tree[..], &["--features", "tls,log-storage"]].concat());
     assert!(
-        said.contains("anabranch-log") && said.contains("rustls") && !said.contains("anabranch-verifier"),
-        "{said}"
+        printed.contains("anabranch-log")
+            && printed.contains("rustls")
+            && !printed.contains("anabranch-verifier"),
+        "{printed}"
     );
-    let (code, said) = cargo(&tree);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, printed) = cargo(&tree);
+    assert_eq!(code, Some(0), "{printed}");
     for tool in ["verifier", "rewriter", "measure", "benches", "protocols", "log"] {
-        assert!(!said.contains(&format!("anabranch-{tool}")), "{said}");
+        assert!(!printed.contains(&format!("anabranch-{tool}")), "{printed}");
     }
 }
 

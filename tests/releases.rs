@@ -30,8 +30,8 @@ struct Sample {
 }
 
 impl Sample {
-    /// Unpacks the entries of an archive that are in one of `wanted`.
-    fn unpack(archive: &str, wanted: &[&str], root: &str) -> Sample {
+    /// Unpacks the entries of an archive that are in one of `prefixes`.
+    fn unpack(archive: &str, prefixes: &[&str], root: &str) -> Sample {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(archive);
         let mut bytes = Vec::new();
         lzma_rs::xz_decompress(&mut fs::read(path).unwrap().as_slice(), &mut bytes).unwrap();
@@ -39,7 +39,7 @@ impl Sample {
         let mut archive = tar::Archive::new(bytes.as_slice());
         for entry in archive.entries().unwrap() {
             let mut entry = entry.unwrap();
-            if wanted.iter().any(|prefix| entry.path().unwrap().starts_with(prefix)) {
+            if prefixes.iter().any(|prefix| entry.path().unwrap().starts_with(prefix)) {
                 entry.unpack_in(directory.path()).unwrap();
             }
         }
@@ -50,8 +50,8 @@ impl Sample {
         Sample::unpack(&format!("9982fdd5/{name}.tar.xz"), &[FILE, "data"], "")
     }
 
-    fn format3(release: &str, wanted: &[&str]) -> Sample {
-        Sample::unpack(&format!("{release}/data.tar.xz"), wanted, "data")
+    fn format3(release: &str, prefixes: &[&str]) -> Sample {
+        Sample::unpack(&format!("{release}/data.tar.xz"), prefixes, "data")
     }
 
     /// The deployment `NAME.toml`, with its data in `NAME-data`, and its events.

@@ -92,7 +92,8 @@ fn run_tests() -> ExitCode {
             Ok(())
         })
     };
-    let stories = story::TESTS.map(|story| trial(story).with_ignored_flag(true));
+    let scenarios = story::TESTS.map(|story| trial(story).with_ignored_flag(true));
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
-    libtest_mimic::run(&arguments, convert::TESTS.map(trial).into_iter().chain(stories).collect()).exit_code()
+    libtest_mimic::run(&arguments, convert::TESTS.map(trial).into_iter().chain(scenarios).collect())
+        .exit_code()
 }

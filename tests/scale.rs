@@ -29,19 +29,19 @@ anabranch::protocol! {
 
 struct Dir(PathBuf);
 
-struct Said {
+struct CommandOutput {
     code: Option<i32>,
     text: String,
 }
 
-impl Said {
-    fn of(output: Output) -> Said {
+impl CommandOutput {
+    fn of(output: Output) -> CommandOutput {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        Said { code: output.status.code(), text }
+        CommandOutput { code: output.status.code(), text }
     }
 
     #[track_caller]
-    fn is(self, code: i32, words: &str) -> Said {
+    fn is(self, code: i32, words: &str) -> CommandOutput {
         assert!(self.code == Some(code) && self.text.contains(words), "{:?}\n{}", self.code, self.text);
         self
     }
@@ -90,8 +90,8 @@ impl Dir {
         command
     }
 
-    fn run(&self, words: &str) -> Said {
-        Said::of(self.command(env!("CARGO_BIN_EXE_anabranch"), words).output().unwrap())
+    fn run(&self, words: &str) -> CommandOutput {
+        CommandOutput::of(self.command(env!("CARGO_BIN_EXE_anabranch"), words).output().unwrap())
     }
 }
 
@@ -133,17 +133,17 @@ fn check_warns_when_the_original_has_changed() {
 
 #[test]
 fn a_refuted_plan_is_replaced_by_the_next_best() {
-    let said =
+    let printed =
         Dir::new("hedged").run(&format!("rewrite {ROOT}/tests/cases/auto_hedged_read.anabranch --auto"));
-    let said = said.is(0, "Searching for the next best plan");
-    assert!(said.text.rsplit("next best plan").next().unwrap().contains("matched"), "{}", said.text);
+    let printed = printed.is(0, "Searching for the next best plan");
+    assert!(printed.text.rsplit("next best plan").next().unwrap().contains("matched"), "{}", printed.text);
 }
 
 #[test]
 fn the_instances_of_a_part_are_not_dropped_silently() {
     let case = format!("{ROOT}/tests/cases/part_instances");
-    let said = Dir::new("part").run(&format!("rewrite {case}.rs --plan {case}.toml --check none"));
-    said.is(0, "the deployment gets 4 instances of `other`, not 1");
+    let printed = Dir::new("part").run(&format!("rewrite {case}.rs --plan {case}.toml --check none"));
+    printed.is(0, "the deployment gets 4 instances of `other`, not 1");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn setup_requests_must_succeed() {
 fn gains_come_from_slowed_nodes_at_several_loads() {
     let words = "bench functional functional_scaled --clients 3 --duration 0.2 --rounds 1 --format json";
     let output = Dir::new("gains").command(env!("CARGO_BIN_EXE_anabranch"), words).output().unwrap();
-    assert!(output.status.success(), "{}", Said::of(output).text);
+    assert!(output.status.success(), "{}", CommandOutput::of(output).text);
     let all: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let [original, scaled] = &serde_json::from_value::<[Gain; 2]>(all["gains"].clone()).unwrap();
     assert_eq!((original.nodes, scaled.nodes), (1, 2));
@@ -235,7 +235,7 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
         "{report}"
     );
 
-    Said::of(dir.command("cp", "-a scaled before").output().unwrap()).is(0, "");
+    CommandOutput::of(dir.command("cp", "-a scaled before").output().unwrap()).is(0, "");
     let config = dir.read("scaled/.cargo/config.toml") + "jobs = 2\n";
     dir.write("scaled/.cargo/config.toml", &config);
     dir.write("scaled/.gitignore", "/mine\n");
@@ -252,13 +252,14 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
 
     // The written crate runs the written deployment.
     let build = "build --quiet --locked --release --manifest-path scaled/Cargo.toml";
-    Said::of(dir.command(env!("CARGO"), build).output().unwrap()).is(0, "");
+    CommandOutput::of(dir.command(env!("CARGO"), build).output().unwrap()).is(0, "");
     let program = dir.target().join("release/store_scaled");
     let [put, get] = deploy_and_call(&dir, &program, ["put 1 2", "get 1"]);
     get.is(0, "Some(");
 
     // A copy of the earlier result shares the target directory, but not the later program.
-    Said::of(dir.command(env!("CARGO"), &build.replace("scaled/", "before/")).output().unwrap()).is(0, "");
+    CommandOutput::of(dir.command(env!("CARGO"), &build.replace("scaled/", "before/")).output().unwrap())
+        .is(0, "");
     let [earlier] = deploy_and_call(&dir, &program, ["put 1 1"]);
     assert_eq!(earlier.is(0, "").text, put.is(0, "").text, "`digest(1)` is the later `digest(2 / 2)`");
 
@@ -348,7 +349,7 @@ fn a_member_of_a_workspace_is_scaled() {
     dir.run("scale services/store/src/lib.rs --nodes 2").is(2, "Keeping `--features rules`");
 
     // The result needs no flag, has no override for an absent package, and shares the dependencies that were built.
-    let cargo = |words: &str| Said::of(dir.command(env!("CARGO"), words).output().unwrap());
+    let cargo = |words: &str| CommandOutput::of(dir.command(env!("CARGO"), words).output().unwrap());
     let built = cargo("build --locked --release --verbose --manifest-path scaled/Cargo.toml")
         .is(0, "Fresh anabranch v")
         .text;
@@ -360,13 +361,15 @@ fn a_member_of_a_workspace_is_scaled() {
 }
 
 /// Runs `scaled/store_scaled.toml` for these calls.
-fn deploy_and_call<const N: usize>(dir: &Dir, program: &Path, calls: [&str; N]) -> [Said; N] {
+fn deploy_and_call<const N: usize>(dir: &Dir, program: &Path, calls: [&str; N]) -> [CommandOutput; N] {
     let program = |words: &str| dir.command(program.to_str().unwrap(), words);
     let mut deploy =
         program("deploy scaled/store_scaled.toml --format json").stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(deploy.stdout.take().unwrap()).lines().map_while(Result::ok);
     let is_up = lines.any(|line| line.contains("\"running\""));
-    let call = |words| Said::of(program(&format!("call scaled/store_scaled.toml {words}")).output().unwrap());
+    let call = |words| {
+        CommandOutput::of(program(&format!("call scaled/store_scaled.toml {words}")).output().unwrap())
+    };
     let responses = calls.map(call);
     Command::new("kill").arg(deploy.id().to_string()).status().unwrap();
     deploy.wait().unwrap();

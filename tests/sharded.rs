@@ -143,8 +143,8 @@ fn operators_change_members_and_replace_disks() {
     cluster.dir.run(&format!("anabranch member add d.toml acceptor.3; {READY}"));
     cluster.dir.run(&format!("anabranch member remove d.toml acceptor.0; {READY}"));
     for shard in 0..SHARDS {
-        let said = cluster.dir.run(&format!("anabranch call d.toml membership '[]' '[]' true {shard}"));
-        assert!(said.contains("acceptors = [acceptor.1, acceptor.2, acceptor.3]"), "{said}");
+        let printed = cluster.dir.run(&format!("anabranch call d.toml membership '[]' '[]' true {shard}"));
+        assert!(printed.contains("acceptors = [acceptor.1, acceptor.2, acceptor.3]"), "{printed}");
     }
 
     cluster.kill("acceptor.1.1");
@@ -154,8 +154,8 @@ fn operators_change_members_and_replace_disks() {
     // Each shard's majority now needs the node that joined, and shard 1's also needs the replaced node.
     ["acceptor.2.0", "acceptor.2.1"].iter().for_each(|node| cluster.kill(node));
     for key in &keys {
-        let said = cluster.dir.run(&submit(format!("Get(\"{key}\")")));
-        assert!(said.contains("kept"), "{said}");
+        let printed = cluster.dir.run(&submit(format!("Get(\"{key}\")")));
+        assert!(printed.contains("kept"), "{printed}");
     }
 }
 
@@ -178,8 +178,9 @@ fn the_sharded_log_serves_the_command_and_storage() {
         let serve = |node| cluster.dir.serve(node, &format!("anabranch node paxos.toml {node}"));
         let nodes = ["proposer.0", "acceptor.0", "replica.0"].map(serve);
         cluster.dir.run("anabranch status paxos.toml --wait 2min");
-        let said = cluster.dir.run(&format!("anabranch call paxos.toml submit '{command}' --timeout 1min"));
-        assert!(said.contains(response), "{said}");
+        let printed =
+            cluster.dir.run(&format!("anabranch call paxos.toml submit '{command}' --timeout 1min"));
+        assert!(printed.contains(response), "{printed}");
         drop(nodes);
         cluster.dir.run("rm -r copies");
     }
@@ -191,8 +192,8 @@ fn the_sharded_log_serves_the_command_and_storage() {
     // Shard 0 has no majority, and shard 1's majority needs the replaced store.
     ["store.1.0", "store.2.0", "store.1.1"].iter().for_each(|node| cluster.kill(node));
     cluster.dir.until(&format!("anabranch log append d.toml {} second && echo done!", logs[1]), "done!");
-    let said = cluster.dir.run(&format!("anabranch log read d.toml {}", logs[1]));
-    assert!(said.starts_with("0\tfirst\n") && said.contains("\tsecond\n"), "{said}");
+    let printed = cluster.dir.run(&format!("anabranch log read d.toml {}", logs[1]));
+    assert!(printed.starts_with("0\tfirst\n") && printed.contains("\tsecond\n"), "{printed}");
 }
 
 #[test]
@@ -224,8 +225,8 @@ fn rewrite_offers_sharding_and_writes_nothing_untested() {
         "anabranch rewrite {}/examples/raft/src/lib.rs --auto --nodes 15",
         env!("CARGO_MANIFEST_DIR")
     );
-    let (_, said) = dir.attempt(&format!("{rewrite} --out plain"));
-    assert!(said.contains("--assume commute") && said.contains("`Store::key`"), "{said}");
+    let (_, printed) = dir.attempt(&format!("{rewrite} --out plain"));
+    assert!(printed.contains("--assume commute") && printed.contains("`Store::key`"), "{printed}");
     dir.fails(&format!("{rewrite} --assume commute --out out"), "--assume commute` compiles both protocols");
     assert!(!dir.path("out").exists());
     dir.run(&format!("{rewrite} --assume commute --check none --out out"));

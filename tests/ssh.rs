@@ -96,7 +96,7 @@ fn output(program: &Path, args: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn said(output: &Output) -> String {
+fn printed(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -110,7 +110,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     }
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ssh");
     let _ = std::fs::remove_dir_all(&dir);
-    std::fs::create_dir_all(&dir).expect("a folder");
+    std::fs::create_dir_all(&dir).expect("a directory");
     let [one, other] = HOSTS;
     // Use a long timeout: votes wait for a disk that is still writing the program's copies, which must abort nothing.
     let text = format!(
@@ -120,25 +120,25 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     std::fs::write(dir.join("two_pc.toml"), text).expect("a deployment file");
     let hosts = Hosts::new(&dir);
     let file = hosts.file();
-    said(&run(&["certify", &file]));
+    printed(&run(&["certify", &file]));
 
     let ready = format!("{one}: coordinator.0, participant.0 ready\n{other}: participant.1 ready\n");
-    assert_eq!(said(&hosts.deploy(&[])), ready);
-    let commit = |payload| said(&run(&["call", &file, "commit", payload, "--timeout", "1min"]));
+    assert_eq!(printed(&hosts.deploy(&[])), ready);
+    let commit = |payload| printed(&run(&["call", &file, "commit", payload, "--timeout", "1min"]));
     assert_eq!(commit("pay"), "committed = true\n");
     assert!(
         !dir.join(other).join("anabranch/two_pc/tls/participant.0.pem").exists(),
         "it is of another host"
     );
     let incarnations = || -> Vec<u64> {
-        let text = said(&run(&["status", &file, "--format", "json"]));
+        let text = printed(&run(&["status", &file, "--format", "json"]));
         let node = |line| serde_json::from_str::<serde_json::Value>(line).expect("an object");
         text.lines().map(|line| node(line)["stats"]["incarnation"].as_u64().expect("a number")).collect()
     };
     assert_eq!(incarnations(), [1, 1, 1]);
 
     // Deploy again while the nodes serve: each gets a new incarnation and keeps its data.
-    assert_eq!(said(&hosts.deploy(&[])), ready.replace(", ", &format!(" ready\n{one}: ")));
+    assert_eq!(printed(&hosts.deploy(&[])), ready.replace(", ", &format!(" ready\n{one}: ")));
     assert_eq!(incarnations(), [2, 2, 2]);
     assert_eq!(commit("pay again"), "committed = true\n");
 
@@ -158,7 +158,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     std::fs::write(&file, text).expect("a deployment file");
     assert_eq!(incarnations(), [2, 2, 2]);
 
-    let stopped = said(&hosts.deploy(&["--stop"]));
+    let stopped = printed(&hosts.deploy(&["--stop"]));
     assert_eq!(stopped, ready.replace("ready", "stopped"));
     assert_eq!(run(&["call", &file, "commit", "late"]).status.code(), Some(3));
 
@@ -171,7 +171,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
              roles.participant = {{ instances = 1, addresses = ['{one}:7001'] }}\n"
         );
         std::fs::write(&file, text).expect("a deployment file");
-        said(&hosts.deploy(&[]))
+        printed(&hosts.deploy(&[]))
     };
     scaled("group-commit");
     assert!(dir.join(other).join("anabranch/orders/data/broadcaster.0").exists());
@@ -181,7 +181,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     assert_eq!(incarnations(), [2, 2, 2]);
     assert!(scaled("speculative").starts_with("the running version is not compatible"));
     let client = file.replace(".toml", ".client.toml");
-    assert_eq!(said(&run(&["call", &client, "commit", "pay", "--timeout", "1min"])), "committed = true\n");
+    assert_eq!(printed(&run(&["call", &client, "commit", "pay", "--timeout", "1min"])), "committed = true\n");
 
     // A process in `pid` stands for the single supervisor of release `6cdbc3ae`. No node is restarted beside it.
     let installed = dir.join(other).join("anabranch/orders");
@@ -197,7 +197,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     // With `guard`, it stands for the idle script of release `91dbf975`, which does not prevent a rolling update.
     record("guard");
     assert!(!scaled("speculative").contains("not compatible"));
-    said(&hosts.deploy(&["--stop"]));
+    printed(&hosts.deploy(&["--stop"]));
     assert!(!old.wait().expect("sleep exits").success(), "`--stop` has not stopped it");
     assert!(TcpStream::connect((other, 7000)).is_err(), "its node still runs");
 }

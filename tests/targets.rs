@@ -29,10 +29,11 @@ pub fn shop() -> Workdir {
 #[test]
 fn referenced_files_travel_and_host_names_stay() {
     let dir = shop();
-    let said = dir.run("anabranch deploy shop.toml --target systemd --out out");
+    let printed = dir.run("anabranch deploy shop.toml --target systemd --out out");
     assert!(
-        said.contains("127.0.0.3 holds nodes of acceptor.1 and acceptor.2") && said.contains("on localhost:"),
-        "{said}"
+        printed.contains("127.0.0.3 holds nodes of acceptor.1 and acceptor.2")
+            && printed.contains("on localhost:"),
+        "{printed}"
     );
     let table = |file| dir.read(file).parse::<toml::Table>().unwrap();
     let [nodes, client, storage] = ["out/deployment.toml", "out/client.toml", "out/storage.toml"].map(table);
@@ -149,27 +150,30 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
         "status\nupdating acceptor.1\ncompose stop {group}\ncompose up -d --no-build {group}\nstatus\n"
     );
     for compatible in [format!("={stamp}\n"), format!("={agreed} 0123 {version}\n")] {
-        let said = update(&compatible);
-        assert!(said.contains(&step) && !said.contains("down"), "{said}");
+        let printed = update(&compatible);
+        assert!(printed.contains(&step) && !printed.contains("down"), "{printed}");
     }
     for incompatible in
         [String::new(), format!("={stamp}\n={agreed} 0123\n"), format!("=0123 {version}\n={stamp}\n")]
     {
-        let said = update(&incompatible);
+        let printed = update(&incompatible);
         assert!(
-            said.ends_with("check\ncompose down --remove-orphans\ncompose up -d --no-build\nstatus\n"),
-            "{said}"
+            printed.ends_with("check\ncompose down --remove-orphans\ncompose up -d --no-build\nstatus\n"),
+            "{printed}"
         );
     }
     assert!(update("=\n").trim_end().ends_with("`sh update.sh restart` otherwise."));
     dir.run("rm fits");
     for installed in [String::new(), format!("={stamp}\n")] {
-        let said = update(&installed);
-        assert!(said.ends_with("so no node was stopped.\n") && !said.contains("compose stop"), "{said}");
+        let printed = update(&installed);
+        assert!(
+            printed.ends_with("so no node was stopped.\n") && !printed.contains("compose stop"),
+            "{printed}"
+        );
     }
     dir.write("volumes", "");
     assert!(update("").contains("init /etc/anabranch/deployment.toml acceptor.0.0\n"));
     dir.run("rm out/tls/proxy.1.pem");
-    let said = update("");
-    assert!(said.starts_with("tls/proxy.1.pem is missing") && !said.contains("down"), "{said}");
+    let printed = update("");
+    assert!(printed.starts_with("tls/proxy.1.pem is missing") && !printed.contains("down"), "{printed}");
 }

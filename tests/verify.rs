@@ -103,10 +103,10 @@ anabranch::protocol! {
 
 #[test]
 fn a_violated_count_lists_its_rows() {
-    let dir = folder("hoard");
-    let said = check(&["verify", "hoard", "--out", dir.to_str().unwrap()], 1);
-    assert!(said.contains("at the end it counts kept(") && !said.contains("even("), "{said}");
-    assert!(said.contains("`if n == 0` fails for n = 1"), "{said}");
+    let dir = directory("hoard");
+    let printed = check(&["verify", "hoard", "--out", dir.to_str().unwrap()], 1);
+    assert!(printed.contains("at the end it counts kept(") && !printed.contains("even("), "{printed}");
+    assert!(printed.contains("`if n == 0` fails for n = 1"), "{printed}");
 }
 
 #[test]
@@ -120,12 +120,12 @@ fn firings_that_are_used_up_violate_nothing() {
 
 #[test]
 fn replay_names_the_rule_that_gave_a_row() {
-    let dir = folder("origins");
+    let dir = directory("origins");
     let out = dir.to_str().unwrap();
     check(&["verify", "brief", "--seeds", "9", "--faults", "none", "--arg", "k=7", "--out", out], 1);
     let file = std::fs::read_dir(&dir).unwrap().next().expect("a file is saved").unwrap().path();
-    let said = check(&["replay", file.to_str().unwrap()], 1);
-    assert!(said.contains("kept(k) <+ put") && !said.contains("kept(k) <= put"), "{said}");
+    let printed = check(&["replay", file.to_str().unwrap()], 1);
+    assert!(printed.contains("kept(k) <+ put") && !printed.contains("kept(k) <= put"), "{printed}");
 }
 
 anabranch::protocol! {
@@ -162,7 +162,7 @@ fn sessions_are_not_forgotten_while_clients_retry() {
 #[ignore = "slow; CI runs it"]
 fn a_run_lasts_until_all_clients_have_timed_out() {
     let line = ["verify", "counting", "--seeds", "60", "--faults", "none", "--may-wait", "wait"];
-    assert!(!said(&anabranch(&line)).contains("violated"));
+    assert!(!printed(&anabranch(&line)).contains("violated"));
 }
 
 anabranch::protocol! {
@@ -222,10 +222,10 @@ anabranch::protocol! {
 
 #[test]
 fn model_checking_tries_numbers_from_responses_and_decreasing_ones() {
-    let said = |fault| check(&["verify", "till", "--exhaustive", "--param", fault], 1);
-    assert!(said("fault=1").contains("refund(<from its answer 1>)"));
-    assert!(said("fault=2").contains("pay(2); client.1 asks draw(1)"));
-    assert!(said("fault=3").contains(r#"give("a", "b"); client.1 asks give("b", "a")"#));
+    let printed = |fault| check(&["verify", "till", "--exhaustive", "--param", fault], 1);
+    assert!(printed("fault=1").contains("refund(<from its answer 1>)"));
+    assert!(printed("fault=2").contains("pay(2); client.1 asks draw(1)"));
+    assert!(printed("fault=3").contains(r#"give("a", "b"); client.1 asks give("b", "a")"#));
 }
 
 anabranch::protocol! {
@@ -246,10 +246,10 @@ anabranch::protocol! {
 
 #[test]
 fn two_rows_for_a_key_are_both_shown() {
-    let said =
+    let printed =
         |first, second| check(&["verify", "clash", "--exhaustive", "--ask", first, "--ask", second], 1);
-    assert!(said("keep(5)", "keep(6)").contains("(6), where it has (5)"));
-    assert!(said("tell(5)", "keep(6)").contains("(5) and (6)"));
+    assert!(printed("keep(5)", "keep(6)").contains("(6), where it has (5)"));
+    assert!(printed("tell(5)", "keep(6)").contains("(5) and (6)"));
 }
 
 anabranch::protocol! {
@@ -284,8 +284,8 @@ anabranch::protocol! {
 fn model_checking_also_sends_all_requests_to_one_instance() {
     let search =
         |add, remove, code| check(&["verify", "sites", "--exhaustive", "--ask", add, "--ask", remove], code);
-    let said = search("add()", "remove()", 1);
-    assert!(said.contains("client.0 asks add() at site.0, remove() at site.0\n"), "{said}");
+    let printed = search("add()", "remove()", 1);
+    assert!(printed.contains("client.0 asks add() at site.0, remove() at site.0\n"), "{printed}");
     search("add() at site.1", "remove() at site.1", 1);
     search("add() at site.1", "remove() at site.0", 4); // nothing is deleted, so `overtaken` meets no row
     assert!(search("add() at site.2", "remove()", 2).contains("instance 2, but there are only 2"));
@@ -299,8 +299,8 @@ fn model_checking_reports_refusals_and_arithmetic_errors() {
         check(&["verify", "halves", "--exhaustive"].into_iter().chain(asks).collect::<Vec<_>>(), code)
     };
     assert!(search(&["share(0)"], 4).contains("except by a refusal"));
-    let said = search(&["share(0)", "share(2)"], 0);
-    assert!(said.contains("refusal: share(0)") && !said.contains("refusal: share(2)"), "{said}");
+    let printed = search(&["share(0)", "share(2)"], 0);
+    assert!(printed.contains("refusal: share(0)") && !printed.contains("refusal: share(2)"), "{printed}");
     assert!(search(&["share(1)"], 1).contains("arithmetic error"));
 }
 
@@ -381,7 +381,7 @@ anabranch::protocol! {
 #[test]
 fn a_role_that_rules_iterate_over_has_several_instances() {
     assert!(check(&["verify", "fan", "--exhaustive"], 0).contains("2 gateway"));
-    assert!(said(&anabranch(&["verify", "fan", "--seeds=20"])).contains("3 gateway"));
+    assert!(printed(&anabranch(&["verify", "fan", "--seeds=20"])).contains("3 gateway"));
 }
 
 anabranch::protocol! {
@@ -412,7 +412,7 @@ anabranch::protocol! {
 
 #[test]
 fn a_message_is_overtaken_by_what_its_retry_sets_off() {
-    let dir = folder("borrower");
+    let dir = directory("borrower");
     check(
         &["verify", "borrower", "--faults", "reorder", "--seeds", "100", "--out", dir.to_str().unwrap()],
         1,
@@ -490,20 +490,20 @@ fn model_checking_continues_after_an_incomplete_list() {
 
 #[test]
 fn model_checking_tries_every_choice_of_requests() {
-    let said = check(&["verify", "third", "--exhaustive"], 1);
-    assert!(said.contains("client.0 asks enter(1); client.1 asks enter(2)\n"), "{said}");
-    assert!(said.contains("it counts inside(1) at server.0, inside(2) at server.0"), "{said}");
+    let printed = check(&["verify", "third", "--exhaustive"], 1);
+    assert!(printed.contains("client.0 asks enter(1); client.1 asks enter(2)\n"), "{printed}");
+    assert!(printed.contains("it counts inside(1) at server.0, inside(2) at server.0"), "{printed}");
     // A `sometimes` needs to hold for only one request list.
     let roomy = ["verify", "third", "--exhaustive", "--param", "room=2"];
-    let said = check(&roomy, 0);
-    assert!(said.contains("every other choice of requests") && !said.contains("VACUOUS"), "{said}");
-    let said = check(&[&roomy[..], &["--max-states", "100"]].concat(), 4);
+    let printed = check(&roomy, 0);
+    assert!(printed.contains("every other choice of requests") && !printed.contains("VACUOUS"), "{printed}");
+    let printed = check(&[&roomy[..], &["--max-states", "100"]].concat(), 4);
     assert!(
-        said.contains("not tried: further request sequences") && said.contains("`sometimes used`"),
-        "{said}"
+        printed.contains("not tried: further request sequences") && printed.contains("`sometimes used`"),
+        "{printed}"
     );
-    let said = check(&[&roomy[..], &["--max-states", "5000"]].concat(), 0);
-    assert!(!said.contains("VACUOUS"), "{said}");
+    let printed = check(&[&roomy[..], &["--max-states", "5000"]].concat(), 0);
+    assert!(!printed.contains("VACUOUS"), "{printed}");
 }
 
 #[test]
@@ -520,8 +520,11 @@ fn a_fault_that_rarely_takes_effect_is_injected_more_often() {
         "--faults",
         "reorder=0.2",
     ];
-    let said = check(&line, 0);
-    assert!(said.contains("; 0 to 0, median 0 faults"), "it struck in none of the runs as they were: {said}");
+    let printed = check(&line, 0);
+    assert!(
+        printed.contains("; 0 to 0, median 0 faults"),
+        "it struck in none of the runs as they were: {printed}"
+    );
 }
 
 anabranch::protocol! {
@@ -548,36 +551,36 @@ anabranch::protocol! {
 
 #[test]
 fn a_request_meets_a_timer_in_one_tick() {
-    let dir = folder("escrow");
+    let dir = directory("escrow");
     let line =
         ["verify", "escrow", "--faults", "none", "--param", "patience=3s", "--out", dir.to_str().unwrap()];
-    let said = check(&line, 1);
-    assert!(said.contains("patience=3000ms") && said.contains("nodes: 1,"), "{said}");
+    let printed = check(&line, 1);
+    assert!(printed.contains("patience=3000ms") && printed.contains("nodes: 1,"), "{printed}");
 }
 
 #[test]
 fn a_counterexample_omits_an_irrelevant_crash() {
-    let said = check(&["verify", "third", "--exhaustive", "--crashes", "1"], 1);
-    assert!(said.contains(" 0 crashes") && said.contains("answers req 2.1 of client.1"), "{said}");
+    let printed = check(&["verify", "third", "--exhaustive", "--crashes", "1"], 1);
+    assert!(printed.contains(" 0 crashes") && printed.contains("answers req 2.1 of client.1"), "{printed}");
 }
 
 #[test]
 fn requests_meet_in_one_tick_without_any_fault() {
-    let dir = folder("oversold");
+    let dir = directory("oversold");
     check(&["verify", "oversold", "--faults", "none", "--seeds", "30", "--out", dir.to_str().unwrap()], 1);
 }
 
 #[test]
 fn a_search_lets_time_pass() {
-    let said = check(&["verify", "lease", "--exhaustive"], 1);
-    assert!(said.contains("advances by 5001 ms") && said.contains("5001 ms pass"), "{said}");
+    let printed = check(&["verify", "lease", "--exhaustive"], 1);
+    assert!(printed.contains("advances by 5001 ms") && printed.contains("5001 ms pass"), "{printed}");
 }
 
 #[test]
 fn model_checking_tries_several_random_seeds() {
     for side in ["side=0", "side=1"] {
-        let said = check(&["verify", "coin", "--exhaustive", "--requests", "1", "--param", side], 1);
-        assert!(said.contains("are tried with 4 seeds"), "{said}");
+        let printed = check(&["verify", "coin", "--exhaustive", "--requests", "1", "--param", side], 1);
+        assert!(printed.contains("are tried with 4 seeds"), "{printed}");
     }
 }
 
@@ -592,11 +595,14 @@ fn params_of_the_command_line_decide_what_is_required() {
 
 #[test]
 fn replay_names_the_rule_that_deleted_a_row() {
-    let dir = folder("deletions");
+    let dir = directory("deletions");
     check(&["verify", "sites", "--faults", "reorder=5,lag=5", "--out", dir.to_str().unwrap()], 1);
     let file = std::fs::read_dir(&dir).unwrap().next().expect("a file is saved").unwrap().path();
-    let said = check(&["replay", file.to_str().unwrap()], 1);
-    assert!(said.lines().any(|line| line.contains("gone") && line.contains("mine() <- remove")), "{said}");
+    let printed = check(&["replay", file.to_str().unwrap()], 1);
+    assert!(
+        printed.lines().any(|line| line.contains("gone") && line.contains("mine() <- remove")),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -644,25 +650,25 @@ fn anabranch(line: &[&str]) -> Output {
     command.output().expect("it starts")
 }
 
-fn said(out: &Output) -> String {
+fn printed(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
 /// Runs a command that must exit with `code`, and returns its output.
 fn check(line: &[&str], code: i32) -> String {
     let out = anabranch(line);
-    assert_eq!(out.status.code(), Some(code), "{line:?}\n{}", said(&out));
-    said(&out)
+    assert_eq!(out.status.code(), Some(code), "{line:?}\n{}", printed(&out));
+    printed(&out)
 }
 
 /// The one line of a command's output that is JSON.
 fn json(line: &[&str], code: i32) -> serde_json::Value {
-    let said = check(line, code);
-    let line = said.lines().find_map(|l| l.find('{').map(|at| &l[at..]));
-    serde_json::from_str(line.unwrap_or_else(|| panic!("no JSON in\n{said}"))).expect("JSON")
+    let printed = check(line, code);
+    let line = printed.lines().find_map(|l| l.find('{').map(|at| &l[at..]));
+    serde_json::from_str(line.unwrap_or_else(|| panic!("no JSON in\n{printed}"))).expect("JSON")
 }
 
-fn folder(name: &str) -> PathBuf {
+fn directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&path);
     std::fs::create_dir_all(&path).unwrap();
@@ -671,8 +677,8 @@ fn folder(name: &str) -> PathBuf {
 
 #[test]
 fn a_campaign_that_finds_nothing() {
-    let said = check(&["verify", "sound", "--seeds", "60", "--faults", FAULTS], 0);
-    assert!(said.contains("no violation found") && said.contains("held in some run: far"), "{said}");
+    let printed = check(&["verify", "sound", "--seeds", "60", "--faults", FAULTS], 0);
+    assert!(printed.contains("no violation found") && printed.contains("held in some run: far"), "{printed}");
     let report = json(&["verify", "sound", "--seeds", "60", "--faults", FAULTS, "--json"], 0);
     assert_eq!(report["verdict"], "no violation found");
     assert_eq!(report["passed"], 60);
@@ -683,19 +689,22 @@ fn a_campaign_that_finds_nothing() {
 
 #[test]
 fn a_failing_campaign_saves_a_counterexample_for_replay() {
-    let dir = folder("found");
+    let dir = directory("found");
     let out = dir.to_str().unwrap();
-    let said = check(&["verify", "leaky", "--seeds", "50", "--faults", FAULTS, "--out", out], 1);
-    assert!(said.contains("`again(1)` holds") && said.contains("requests: 1, faults: 1, nodes: 1"), "{said}");
+    let printed = check(&["verify", "leaky", "--seeds", "50", "--faults", FAULTS, "--out", out], 1);
+    assert!(
+        printed.contains("`again(1)` holds") && printed.contains("requests: 1, faults: 1, nodes: 1"),
+        "{printed}"
+    );
     let file = std::fs::read_dir(&dir).unwrap().next().expect("a file is saved").unwrap().path();
     let file = file.to_str().unwrap();
-    assert!(said.contains(&format!("anabranch replay {file}")), "{said}");
+    assert!(printed.contains(&format!("anabranch replay {file}")), "{printed}");
 
     let (html, test) = (dir.join("run.html"), dir.join("test.rs"));
     let line = ["replay", file, "--diagram", html.to_str().unwrap(), "--test", test.to_str().unwrap()];
-    let said = check(&line, 1);
-    assert!(said.contains("violated: again: `again(1)` holds"), "{said}");
-    assert!(said.contains("highest(1)") && said.contains("CRASHES"), "{said}");
+    let printed = check(&line, 1);
+    assert!(printed.contains("violated: again: `again(1)` holds"), "{printed}");
+    assert!(printed.contains("highest(1)") && printed.contains("CRASHES"), "{printed}");
     let page = std::fs::read_to_string(html).unwrap();
     assert!(page.contains("<svg") && page.contains("server"), "a page with a drawing");
 
@@ -719,17 +728,17 @@ fn a_failing_campaign_saves_a_counterexample_for_replay() {
 
 #[test]
 fn replay_handles_fixed_and_invalid_counterexamples() {
-    let dir = folder("files");
+    let dir = directory("files");
     let kept = std::fs::read_to_string("tests/counterexamples/leaky.json").unwrap();
     let fixed = kept.replace("\"leaky\"", "\"sound\"");
     let path = dir.join("fixed.json");
     std::fs::write(&path, &fixed).unwrap();
-    let said = check(&["replay", path.to_str().unwrap()], 4);
-    assert!(said.contains("violated `again`, which is not checked here"), "{said}");
+    let printed = check(&["replay", path.to_str().unwrap()], 4);
+    assert!(printed.contains("violated `again`, which is not checked here"), "{printed}");
     std::fs::write(&path, fixed.replace("\"again\"", "\"answered\"")).unwrap();
-    let said = check(&["replay", path.to_str().unwrap()], 0);
-    assert!(said.contains("this counterexample no longer fails"), "{said}");
-    assert!(said.contains("has changed since this counterexample was found"), "{said}");
+    let printed = check(&["replay", path.to_str().unwrap()], 0);
+    assert!(printed.contains("this counterexample no longer fails"), "{printed}");
+    assert!(printed.contains("has changed since this counterexample was found"), "{printed}");
     std::fs::write(&path, "{}").unwrap();
     check(&["replay", path.to_str().unwrap()], 2);
     check(&["replay", "there/is/no.json"], 3);
@@ -738,11 +747,11 @@ fn replay_handles_fixed_and_invalid_counterexamples() {
 #[test]
 fn a_check_that_exercises_nothing_is_vacuous() {
     let line = ["verify", "sound", "--seeds", "3", "--faults", "crash,skew=0.000001", "--threads", "1"];
-    let said = check(&line, 4);
-    assert!(said.contains("vacuous: no fault of kind `skew` ever happened"), "{said}");
+    let printed = check(&line, 4);
+    assert!(printed.contains("vacuous: no fault of kind `skew` ever happened"), "{printed}");
     let line = ["verify", "sound", "--requests", "1", "--clients", "1", "--faults", "none", "--seeds", "3"];
-    let said = check(&line, 4);
-    assert!(said.contains("vacuous: `sometimes far` never held"), "{said}");
+    let printed = check(&line, 4);
+    assert!(printed.contains("vacuous: `sometimes far` never held"), "{printed}");
     let few = ["--requests", "4", "--clients", "1", "--faults", "none", "--seeds", "3"];
     let line = [&["verify", "sound", "--least-answered", "9"], &few[..]].concat();
     assert!(check(&line, 4).contains("fewer than 9 responses"));
@@ -766,8 +775,8 @@ fn one_kind_of_request_may_wait() {
 
 #[test]
 fn ask_sets_the_requests() {
-    let said = check(&["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()"], 0);
-    assert!(said.contains("client.0 asks wait(0), look()\n"), "{said}");
+    let printed = check(&["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()"], 0);
+    assert!(printed.contains("client.0 asks wait(0), look()\n"), "{printed}");
     let two = ["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()", "--clients", "2"];
     assert!(check(&two, 0).contains("client.0 asks wait(0); client.1 asks look()\n"));
     // Both protocols return the same first number.
@@ -798,10 +807,10 @@ fn searches_finish_or_are_incomplete() {
     let line = ["verify", "sound", "--exhaustive", "--requests", "4", "--json"];
     let report = json(&line, 0);
     assert_eq!((&report["verdict"], &report["stopped_by"]), (&"passed".into(), &serde_json::Value::Null));
-    let said = check(&["verify", "sound", "--exhaustive", "--requests", "4", "--max-states", "3"], 5);
-    assert!(said.contains("INCOMPLETE: stopped by the bound on states"), "{said}");
-    let said = check(&["verify", "leaky", "--exhaustive", "--crashes", "1"], 1);
-    assert!(said.contains("`again(1)` holds") && said.contains("then server.0 has "), "{said}");
+    let printed = check(&["verify", "sound", "--exhaustive", "--requests", "4", "--max-states", "3"], 5);
+    assert!(printed.contains("INCOMPLETE: stopped by the bound on states"), "{printed}");
+    let printed = check(&["verify", "leaky", "--exhaustive", "--crashes", "1"], 1);
+    assert!(printed.contains("`again(1)` holds") && printed.contains("then server.0 has "), "{printed}");
 }
 
 #[test]
@@ -823,7 +832,7 @@ fn counter(name: &str, rest: &str, rust: &str) -> String {
             at a {{ reply take(req, left) <~ take(req, n), {rest}; }}
         }} {rust}"
     );
-    let path = folder(name).join("rules.rs");
+    let path = directory(name).join("rules.rs");
     std::fs::write(&path, text).unwrap();
     path.display().to_string()
 }
@@ -856,8 +865,8 @@ fn rust_that_cannot_be_interpreted_gives_no_verdict() {
         ("fn f(n: u64) -> u64 { let mut p = (n,); let ref mut q = p; q.0 = 0; p.0 }", "ref mut"),
         ("enum E { One } fn f(n: u64) -> u64 { u64::from(E::One == E::Once) }", "`Once` does not fit"),
     ] {
-        let said = search(&counter("unsure", "let left = f(n)", rust), &[], 2);
-        assert!(said.contains(why), "{said}");
+        let printed = search(&counter("unsure", "let left = f(n)", rust), &[], 2);
+        assert!(printed.contains(why), "{printed}");
     }
 
     search(
@@ -896,8 +905,8 @@ fn a_default_that_cannot_be_run_has_to_be_given() {
 fn the_requested_scope_must_be_exercised() {
     let compare =
         |more: &[&str], code| check(&[&["verify", "waiting", "--against", "waiting"], more].concat(), code);
-    let said = compare(&["--ask", "wait(0)", "--ask", "wait(1)", "--ask", "wait(0)"], 4);
-    assert!(said.contains("more than 2 of the 3 requests"), "{said}");
+    let printed = compare(&["--ask", "wait(0)", "--ask", "wait(1)", "--ask", "wait(0)"], 4);
+    assert!(printed.contains("more than 2 of the 3 requests"), "{printed}");
     assert!(
         compare(&["--clients", "3", "--requests", "2"], 2)
             .contains("3 clients need at least one request each")
@@ -910,12 +919,12 @@ fn unknown_names_are_errors_and_graph_does_not_overwrite_rules() {
     let file = counter("unknown", "let left = avg(Lot, |f| f(n), None)", "");
     check(&["check", &file], 0);
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("use crate::*;", "")).unwrap();
-    let said = check(&["check", &file], 1);
+    let printed = check(&["check", &file], 1);
     assert!(
-        said.contains("`avg` is not known")
-            && said.contains("`Lot` is not known")
-            && said.contains("2 errors"),
-        "{said}"
+        printed.contains("`avg` is not known")
+            && printed.contains("`Lot` is not known")
+            && printed.contains("2 errors"),
+        "{printed}"
     );
     assert!(check(&["graph", &file, "--format", "svg", "-o", &file], 2).contains("would be overwritten"));
 }
@@ -923,8 +932,8 @@ fn unknown_names_are_errors_and_graph_does_not_overwrite_rules() {
 #[test]
 #[ignore = "slow; CI runs it"]
 fn comparisons_match_or_do_not() {
-    let said = check(&["verify", "sound", "--against", "sound"], 0);
-    assert!(said.contains("matched"), "{said}");
+    let printed = check(&["verify", "sound", "--against", "sound"], 0);
+    assert!(printed.contains("matched"), "{printed}");
     let report = json(&["verify", "skipping", "--against", "sound", "--json"], 1);
     assert_eq!(report["verdict"], "counterexample");
     // Even with the smallest budget, one request is compared, and the report claims no more than that.
@@ -949,13 +958,13 @@ fn no_option_is_ignored() {
     ] {
         check(&[&["verify", "sound"], &option[..]].concat(), 2);
     }
-    let said = check(&["verify", "sound", "--seeds", "2", "--faults", "none", "--speculative"], 0);
-    assert!(said.contains("(0 compared with the interpreter)"), "{said}");
+    let printed = check(&["verify", "sound", "--seeds", "2", "--faults", "none", "--speculative"], 0);
+    assert!(printed.contains("(0 compared with the interpreter)"), "{printed}");
 }
 
 /// Model-checks a file whose role `a` has `rules`, and responds to `go(x)`, where `x` has the type `ty`.
 fn searched(name: &str, ty: &str, [rules, outside, rust]: [&str; 3], more: &str, code: i32) -> String {
-    let path = folder(name).join("rules.rs");
+    let path = directory(name).join("rules.rs");
     let text = format!(
         "anabranch::protocol! {{ protocol p; use crate::*; role a; request go(x: {ty}) -> () at a;
             at a {{ reply go(r) <~ go(r, _); {rules} }} {outside} }} {rust}"
@@ -977,8 +986,8 @@ fn model_checking_tries_every_variant_and_address() {
         ("seen(Op::Two) at _, seen(Op::Three(_)) at _", "go(Three(1))"),
     ] {
         let texts = [rules, &format!("never bad() <= {seen};"), rust];
-        let said = searched("variants", "Op", texts, "--nodes a=2", 1);
-        assert!(said.contains(asked), "{said}");
+        let printed = searched("variants", "Op", texts, "--nodes a=2", 1);
+        assert!(printed.contains(asked), "{printed}");
     }
 }
 
@@ -992,13 +1001,13 @@ fn a_property_that_compares_instances_gets_several() {
 #[test]
 fn a_violation_names_the_row_that_is_missing() {
     let rules = "table t(x: u64); table u(x: u64, y: u64); t(x) <= go(_, x); u(x, x) <= go(_, x), if x > 1;";
-    let said = searched("missing", "u64", [rules, "never bad() <= t(x) at p, !u(x, _) at p;", ""], "", 1);
-    assert!(said.contains("and no u(1, _) at a.0"), "{said}");
+    let printed = searched("missing", "u64", [rules, "never bad() <= t(x) at p, !u(x, _) at p;", ""], "", 1);
+    assert!(printed.contains("and no u(1, _) at a.0"), "{printed}");
 }
 
 #[test]
 fn a_search_begins_without_an_id_where_one_is_optional() {
-    let path = folder("parents").join("rules.rs");
+    let path = directory("parents").join("rules.rs");
     let text = "anabranch::protocol! { protocol p; role a; request post(parent: Option<Id>) -> (id: Id) else () at a;
         at a { table posts(id: Id => parent: Option<Id>); event ok(req: Req);
             ok(req) <= post(req, None); ok(req) <= post(req, Some(p)), old posts(p, _);
@@ -1028,8 +1037,8 @@ fn a_search_runs_changes_of_fields() {
     let rust = "struct S { n: u64, all: Vec<u64> }
         impl S { fn less(mut self) -> S { self.all.push(self.n); self.n *= 3; self.n = self.n.saturating_add_signed(-1); self } }";
     let rules = "table t(is: S, was: S); t(x.clone().less(), x) <= go(_, x);";
-    let said = searched("fields", "S", [rules, "never bad() <= t(..) at _;", rust], "", 1);
-    assert!(said.contains("t(S { n: 2, all: [1, 1] }, S { n: 1, all: [1] })"), "{said}");
+    let printed = searched("fields", "S", [rules, "never bad() <= t(..) at _;", rust], "", 1);
+    assert!(printed.contains("t(S { n: 2, all: [1, 1] }, S { n: 1, all: [1] })"), "{printed}");
 }
 
 #[test]
@@ -1037,9 +1046,9 @@ fn a_forget_of_other_keys_is_tried_in_all_orders() {
     let rules = "m(k) @ me <~ go(_, k); n(k) @ me <~ m(k); table done(k: u64); done(k) <= n(k);
         table s(k: u64); s(k) <= m(k); forget s(_) <- n(_); table l(k: u64); l(k) <= n(k), !s(k);";
     let outside = "message m(k: u64) to a; message n(k: u64) to a; never bad(k) <= l(k) at _;";
-    let said =
+    let printed =
         searched("forget", "u64", [rules, outside, ""], "--nodes a=1 --ask go(1) --ask go(2) --clients 2", 1);
-    assert!(said.contains("VIOLATION: `bad("), "{said}");
+    assert!(printed.contains("VIOLATION: `bad("), "{printed}");
 }
 
 #[test]
@@ -1080,8 +1089,8 @@ fn a_session_has_one_result() {
     let rules = "use module sessions(get, (k: u64), (), first, (y: u64), done); done(r, k, y) <= first(r, k), for y in 7u64..9;
         table asked(r: Req); asked(r) <= get(r, _);";
     let outside = "request get(k: u64) -> (y: u64) at a by k, resend; never shown() <= asked(_) at _;";
-    let said = searched("session", "u64", [rules, outside, ""], "--ask get(1)", 1);
-    assert!(said.contains("client.0: 7") && !said.contains("client.0: 8"), "{said}");
+    let printed = searched("session", "u64", [rules, outside, ""], "--ask get(1)", 1);
+    assert!(printed.contains("client.0: 7") && !printed.contains("client.0: 8"), "{printed}");
     let rules = "use module sessions(get, (k: u64), (), first, (), done); done(r, k) <= first(r, k);";
     searched(
         "session",
@@ -1105,7 +1114,7 @@ fn comparisons_try_arguments_that_distinguish_two_files() {
         ("bool", "true", "a.len() + b.len() < 4"),
     ] {
         let [base, derived] = [("base", base), ("derived", derived)].map(|(name, answer)| {
-            let path = folder(name).join("rules.anabranch");
+            let path = directory(name).join("rules.anabranch");
             let rules = format!(
                 "request go(x: {ty}) -> (is: bool) at a; at a {{ reply go(r, {answer}) <~ go(r, x); }}"
             );
@@ -1132,20 +1141,20 @@ fn model_checking_covers_the_nondeterminism_of_the_language() {
             "--together 2",
         ),
     ] {
-        let said = searched(
+        let printed = searched(
             "freedoms",
             "u64",
             [rules, property, ""],
             &format!("--nodes a=1 --ask go(1) {scope}"),
             1,
         );
-        assert!(said.contains("VIOLATION"), "{said}");
+        assert!(printed.contains("VIOLATION"), "{printed}");
     }
 }
 
 #[test]
 fn a_counterexample_names_lost_messages_and_has_one_verdict() {
-    let path = folder("lost").join("rules.rs");
+    let path = directory("lost").join("rules.rs");
     let text = "anabranch::protocol! { protocol p; role a; request go() -> () at a; message m() to a;
         at a { durable table open(n: u64); open(1) <= go(_); m() @ me <~ go(_); open(_) <- m(); }
         eventually always quiet() within 9s <= a(_), !open(_) at _; }";
@@ -1161,16 +1170,16 @@ fn a_counterexample_names_lost_messages_and_has_one_verdict() {
         "--nodes",
         "a=1",
     ];
-    let said = check(&line, 1);
-    assert!(said.contains("which may lose m() to a.0") && !said.contains("VACUOUS"), "{said}");
+    let printed = check(&line, 1);
+    assert!(printed.contains("which may lose m() to a.0") && !printed.contains("VACUOUS"), "{printed}");
 }
 
 /// A crash of the part loses a response, and also an earlier request for which the same client timed out. A crash of
 /// the original must be allowed to lose both too.
 #[test]
 fn a_lost_response_leaves_earlier_requests_at_risk() {
-    let folder = folder("abandoned");
-    let (base, plan) = (folder.join("rules.rs"), folder.join("plan.toml"));
+    let directory = directory("abandoned");
+    let (base, plan) = (directory.join("rules.rs"), directory.join("plan.toml"));
     let text = "anabranch::protocol! { protocol p; role desk;
         request wait(topic: String) -> () at desk by topic; request wake(topic: String) -> () at desk by topic;
         at desk {
@@ -1191,8 +1200,8 @@ fn two_guests_ask_for_one_seat() {
     let rules = "table t(seat: u64, guest: String); t(s, g) <= book(_, g, s); reply book(r) <~ book(r, ..);";
     let outside = "request book(guest: String, seat: u64) -> () at a;
         never double(s) <= t(s, g) at _, t(s, h) at _, if g != h;";
-    let said = searched("seat", "u64", [rules, outside, ""], "", 1);
-    assert!(said.contains(r#"book("a", 1); client.1 asks book("b", 1)"#), "{said}");
+    let printed = searched("seat", "u64", [rules, outside, ""], "", 1);
+    assert!(printed.contains(r#"book("a", 1); client.1 asks book("b", 1)"#), "{printed}");
 }
 
 #[test]
@@ -1209,7 +1218,7 @@ fn a_search_has_keys_at_different_nodes() {
 #[test]
 fn a_response_distinguishes_symmetric_instances() {
     let [base, derived] = [("first_seat", "worker.at(0)"), ("first_heard", "w")].map(|(name, who)| {
-        let path = folder(name).join("rules.anabranch");
+        let path = directory(name).join("rules.anabranch");
         let text = format!(
             "protocol {name}; role front; role worker; request place() -> (who: worker) at front;
             message poll(req: Req, from: front) to worker; message free(req: Req, who: worker) to front;
@@ -1224,8 +1233,9 @@ fn a_response_distinguishes_symmetric_instances() {
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
     });
-    let said = check(&["verify", &derived, "--against", &base, "--ask", "place()", "--nodes", "worker=2"], 1);
-    assert!(said.contains("DIFFERENT"), "{said}");
+    let printed =
+        check(&["verify", &derived, "--against", &base, "--ask", "place()", "--nodes", "worker=2"], 1);
+    assert!(printed.contains("DIFFERENT"), "{printed}");
 }
 
 #[test]

@@ -56,25 +56,25 @@ impl Workdir {
 
     #[track_caller]
     pub fn run(&self, script: &str) -> String {
-        let (succeeded, said) = self.attempt(script);
-        assert!(succeeded, "{script}\n{said}");
-        said
+        let (succeeded, printed) = self.attempt(script);
+        assert!(succeeded, "{script}\n{printed}");
+        printed
     }
 
     #[track_caller]
     pub fn fails(&self, script: &str, words: &str) {
-        let (succeeded, said) = self.attempt(script);
-        assert!(!succeeded && said.contains(words), "{script}\n{said}");
+        let (succeeded, printed) = self.attempt(script);
+        assert!(!succeeded && printed.contains(words), "{script}\n{printed}");
     }
 
     /// Repeats a script until its output contains `words`.
     #[track_caller]
     pub fn until(&self, script: &str, words: &str) {
         let deadline = Instant::now() + Duration::from_secs(120);
-        while let (_, said) = self.attempt(script)
-            && !said.contains(words)
+        while let (_, printed) = self.attempt(script)
+            && !printed.contains(words)
         {
-            assert!(Instant::now() < deadline, "{script}\n{said}");
+            assert!(Instant::now() < deadline, "{script}\n{printed}");
             std::thread::sleep(Duration::from_millis(100));
         }
     }

@@ -57,8 +57,8 @@ fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[
         .find(|group| first.nodes.contains(&group[0]))?;
     let is_durable = group
         .iter()
-        .filter_map(|&node| layout.seat(node))
-        .any(|seat| has_disk(protocol, deployment, seat).is_ok());
+        .filter_map(|&node| layout.position(node))
+        .any(|position| has_disk(protocol, deployment, position).is_ok());
     // Several instances may also be shards, which cannot restore each other.
     let is_replicated =
         role.len() > 1 && (votes(protocol, first.role) || protocol.text().contains("replaced()"));

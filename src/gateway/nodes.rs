@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 /// How often the files are looked at.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The current client, or why there has been none yet.
 pub(super) struct Nodes(watch::Receiver<Result<Client, Arc<anyhow::Error>>>);
@@ -37,7 +37,7 @@ impl Nodes {
                         Err(why) => _ = publish.send_replace(Err(Arc::new(why))),
                     }
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         Nodes(current)

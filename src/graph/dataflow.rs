@@ -120,7 +120,7 @@ pub struct Wire {
     /// Lines of the rules that send it.
     pub sent: Vec<usize>,
     /// Lines of the rules that take it.
-    pub taken: Vec<usize>,
+    pub received: Vec<usize>,
     /// Whether this is a request or response, rather than a message.
     pub client: bool,
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub struct Kv {
     /// An operation on an existing store; without one, the store is started
     #[command(subcommand)]
-    pub verb: Option<KvCommand>,
+    pub command: Option<KvCommand>,
     /// Number of nodes in each role: proposers, acceptors and replicas
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub nodes: u32,
@@ -70,7 +70,7 @@ pub enum KvCommand {
     Replace {
         /// The node's data directory, such as `data/acceptor.1`
         #[arg(value_name = "FOLDER")]
-        folder: PathBuf,
+        data_dir: PathBuf,
         /// Skip the check that the other nodes can restore the state, for example while one is down
         #[arg(long)]
         force: bool,
@@ -79,7 +79,7 @@ pub enum KvCommand {
     Backup {
         /// The backup file and the store to back up
         #[command(flatten)]
-        of: KvFile,
+        backup: KvFile,
         /// Overwrite the file if it exists
         #[arg(long)]
         force: bool,
@@ -88,7 +88,7 @@ pub enum KvCommand {
     Restore {
         /// The backup file and the store to restore
         #[command(flatten)]
-        of: KvFile,
+        backup: KvFile,
         /// Accept a store that has keys; those that the backup has too are overwritten, or deleted if they have expired
         #[arg(long)]
         merge: bool,

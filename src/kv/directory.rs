@@ -21,16 +21,16 @@ use std::time::{Duration, Instant};
 /// A copy of a data directory has the name and addresses of the original, whose nodes would then serve the copy's
 /// clients. The supervisor holds the lock, because nodes exit and restart. Fewer than half of the ports may belong to
 /// other programs.
-pub(super) fn hold_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
+pub(super) fn lock_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
     let tried = Vec::from_iter(group.addresses().into_iter().flatten().map(UdpSocket::bind));
     let taken = tried.iter().filter(|one| one.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse));
     match 2 * taken.count() < tried.len() {
         true => Ok(tried.into_iter().flatten().collect()),
-        false => Err(is_a_copy("another `anabranch kv` already uses these ports", group)),
+        false => Err(copy_error("another `anabranch kv` already uses these ports", group)),
     }
 }
 
-fn is_a_copy(why: &str, group: &Deployment) -> anyhow::Error {
+fn copy_error(why: &str, group: &Deployment) -> anyhow::Error {
     anyhow!(
         "{why}: is {} a copy?\n  \
          help: stop the other store, or remove `{DEPLOYMENT}` from each shard's directory in the copy, which \
@@ -49,7 +49,7 @@ pub(super) fn check_not_running(protocol: &dyn Protocol, group: &Deployment) -> 
         // A node that hangs serves no clients, and must not prevent the other nodes from starting.
         while Control::connect_within(protocol, &group, node, Duration::from_secs(1)).is_ok() {
             if Instant::now() > until {
-                return Err(is_a_copy(
+                return Err(copy_error(
                     &format!(
                         "{} of a store with this name is already running at {address}",
                         group.node_name(node)
@@ -138,48 +138,44 @@ pub(super) fn write_deployment_file(
         }
         new.set_addresses(&role.name, &role.addresses);
     }
-    // The file ends with `[params]` even if there are none, so that users can append to it.
-    new.set(&["params", "placeholder"], true);
-    new.remove(&["params", "placeholder"]);
     for (name, value) in &group.params {
-        match protocol.params().iter().any(|param| param.name == name && param.ty == "Duration") {
-            true => new.set(&["params", name], format!("{value:?}ms")),
-            false => new.set(
-                &["params", name],
-                format!("{value:?}").parse::<toml_edit::Value>().with_context(shown)?,
-            ),
-        }
+        let is_duration = protocol.params().iter().any(|param| param.name == name && param.ty == "Duration");
+        let text = format!("{value:?}{}", if is_duration { "ms" } else { "" });
+        // Durations and integers that are too large for TOML are written as strings.
+        new.set(&["params", name], text.parse().unwrap_or_else(|_| toml_edit::Value::from(&text)));
     }
-    keep(&group.data_dir, &file, new.to_string()).with_context(shown)
+    // Users append their params to the file.
+    let empty_params = if group.params.is_empty() { "\n[params]\n" } else { "" };
+    write_if_changed(&group.data_dir, &file, new.to_string() + empty_params).with_context(shown)
 }
 
-/// Replaces `file` atomically, and first creates its directory `folder` if necessary.
-pub(super) fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
+/// Replaces `file` atomically, and first creates its directory `directory` if necessary.
+pub(super) fn write_if_changed(directory: &Path, file: &Path, text: String) -> io::Result<()> {
     // A full disk must not keep the store from starting.
     if std::fs::read_to_string(file).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    std::fs::create_dir_all(folder)?;
-    sync_directories(folder)?;
+    std::fs::create_dir_all(directory)?;
+    sync_directories(directory)?;
     anabranch::storage::write_atomically(file, &text)
 }
 
 /// Binds a port below the ephemeral range, so that no outgoing connection takes it while its node restarts.
 fn free_port() -> io::Result<TcpListener> {
-    let draw = RandomState::new().hash_one(0) % 10_000;
+    let start = RandomState::new().hash_one(0) % 10_000;
     let mut tries =
-        (0..100).map(|n| TcpListener::bind((Ipv4Addr::LOCALHOST, 20_000 + (draw + 97 * n) as u16 % 12_000)));
+        (0..100).map(|n| TcpListener::bind((Ipv4Addr::LOCALHOST, 20_000 + (start + 97 * n) as u16 % 12_000)));
     tries.find(|tried| tried.is_ok()).unwrap_or_else(|| Err(io::Error::other("there is no free port")))
 }
 
 /// Locks `dir` against other processes for as long as the returned file is open.
-pub(super) fn hold(dir: &Path) -> Result<File> {
-    let held = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
-    let held = held.with_context(|| dir.display().to_string())?;
-    match held.try_lock() {
+pub(super) fn lock_directory(dir: &Path) -> Result<File> {
+    let lock = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
+    let lock = lock.with_context(|| dir.display().to_string())?;
+    match lock.try_lock() {
         Err(TryLockError::WouldBlock) => {
-            let begun = stored_options(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
-            let files = begun.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
+            let stored = stored_options(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
+            let files = stored.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
             let files: Vec<String> = files.map(|file| format!("--deployment {}", file.display())).collect();
             Err(anyhow!(
                 "another `anabranch kv` is already running the store in {}\n  \
@@ -188,7 +184,7 @@ pub(super) fn hold(dir: &Path) -> Result<File> {
                 files.join(" ")
             ))
         }
-        _ => Ok(held),
+        _ => Ok(lock),
     }
 }
 
@@ -226,7 +222,7 @@ pub(super) const FIRST_NODE: &str = "proposer.0";
 /// The names and paths of the nodes' data directories in the shard directory `group`.
 pub(super) fn nodes(group: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let roles = [false, true].map(|scaled| anabranch_kv::protocol(scaled).roles()).concat();
-    folders(group)
+    subdirectories(group)
         .filter(move |(name, _)| name.split_once('.').is_some_and(|(role, _)| roles.contains(&role)))
 }
 
@@ -236,12 +232,12 @@ pub(super) fn has_nodes(group: &Path) -> bool {
 
 /// Whether all data directories of a shard are empty. A new shard, which has only [`FIRST_NODE`], does not count.
 fn is_emptied(group: &Path) -> bool {
-    let is_empty = |folder: PathBuf| folder.read_dir().is_ok_and(|mut files| files.next().is_none());
-    nodes(group).all(|(_, folder)| is_empty(folder)) && nodes(group).any(|(name, _)| name != FIRST_NODE)
+    let is_empty = |directory: PathBuf| directory.read_dir().is_ok_and(|mut files| files.next().is_none());
+    nodes(group).all(|(_, directory)| is_empty(directory)) && nodes(group).any(|(name, _)| name != FIRST_NODE)
 }
 
 /// The names and paths of the subdirectories of `dir`.
-fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
+fn subdirectories(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let entries =
         std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
     entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
@@ -249,23 +245,26 @@ fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
 
 /// Detects lost membership files. Returns the data directory of a spare member slot if no membership change is recorded
 /// and one of the initial nodes has no data directory.
-fn forgotten(group: &Deployment) -> Option<PathBuf> {
+fn unrecorded_member(group: &Deployment) -> Option<PathBuf> {
     let layout = group.layout();
-    let folders = |spare: bool| {
+    let directories = |spare: bool| {
         let nodes = (0..layout.nodes()).map(NodeIndex).filter(move |node| group.is_spare(*node) == spare);
-        nodes.filter_map(|node| Some(group.node_dir(layout.seat(node)?)))
+        nodes.filter_map(|node| Some(group.node_dir(layout.position(node)?)))
     };
-    let begins =
-        group.directory().ok()?.changes().is_empty() && folders(false).any(|folder| !folder.exists());
-    folders(true).find(|folder| begins && folder.exists())
+    let is_initial = group.directory().ok()?.changes().is_empty()
+        && directories(false).any(|directory| !directory.exists());
+    directories(true).find(|directory| is_initial && directory.exists())
 }
 
 /// Checks that the directories with node data are exactly those of the store's shards.
 fn check_shard_dirs(dir: &Path, args: &Kv) -> Result<()> {
     let groups: Vec<PathBuf> = deployments(args).into_iter().map(|group| group.data_dir).collect();
-    let numbered = folders(dir).filter(|(name, _)| name.parse::<u32>().is_ok()).map(|(_, group)| group);
-    let mut folders = [dir.to_owned()].into_iter().chain(numbered);
-    let why = if let Some(other) = folders.find(|folder| has_nodes(folder) && !groups.contains(folder)) {
+    let numbered =
+        subdirectories(dir).filter(|(name, _)| name.parse::<u32>().is_ok()).map(|(_, group)| group);
+    let mut directories = [dir.to_owned()].into_iter().chain(numbered);
+    let why = if let Some(other) =
+        directories.find(|directory| has_nodes(directory) && !groups.contains(directory))
+    {
         format!(
             "{} contains a shard that a store with `{}` does not have\n  help: write the store's original `--shards` into {}",
             other.display(),
@@ -280,7 +279,7 @@ fn check_shard_dirs(dir: &Path, args: &Kv) -> Result<()> {
              with no keys",
             gone.display()
         )
-    } else if let Some(joined) = deployments(args).iter().find_map(forgotten) {
+    } else if let Some(joined) = deployments(args).iter().find_map(unrecorded_member) {
         format!(
             "{} belongs to a node that joined later, but no `*.directory` file next to it records that: the \
              original nodes would restart without the keys\n  \
@@ -304,7 +303,7 @@ pub(super) fn options(args: &Kv) -> String {
 ///
 /// With a different number of nodes, two majorities might not intersect. The member slots cannot change either, and a
 /// shard must not silently restart with empty state.
-pub(super) fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
+pub(super) fn check_options(dir: &Path, args: &Kv) -> Result<Kv> {
     let mut args = args.clone();
     if let Some(known) = stored_options(dir)? {
         if options(&known) != options(&args) {

@@ -19,12 +19,12 @@ pub(super) struct Members<'a> {
     /// node does not restart and create a new data directory if the old one disappears.
     known: Vec<Option<Directory>>,
     /// For each supervised entry, in order: its shard, and the first of the nodes that share fate.
-    who: Vec<(usize, NodeIndex)>,
+    supervised: Vec<(usize, NodeIndex)>,
 }
 
 impl<'a> Members<'a> {
     pub fn new(args: &'a Kv, groups: Vec<Deployment>) -> Members<'a> {
-        Members { args, known: vec![None; groups.len()], groups, who: Vec::new() }
+        Members { args, known: vec![None; groups.len()], groups, supervised: Vec::new() }
     }
 
     /// Starts members that are not running, and stops nodes that have left or moved. `anabranch member` announces such
@@ -42,24 +42,24 @@ impl<'a> Members<'a> {
                 |node: &NodeIndex| known.address(node.0).is_some_and(|at| at != before[node.0 as usize]);
             for node in (0..layout.nodes()).map(NodeIndex) {
                 let together = fate_of(&infos, &layout, node);
-                let place = self.who.iter().position(|who| *who == (number, node));
+                let place = self.supervised.iter().position(|supervised| *supervised == (number, node));
                 match (place, known.is_absent(node.0)) {
                     _ if together[0] != node => {}
                     (None, false) => {
                         let file = group.data_dir.join(DEPLOYMENT);
-                        let mut report = Report::new(self.args.format, &file, group, &together).of_some();
+                        let mut report = Report::new(self.args.format, &file, group, &together).for_subset();
                         let mut program = this_program("kv", self.args.log)?;
                         if self.args.shards > 1 {
-                            report = report.among_others();
+                            report = report.with_deployment_name();
                             program.args.push(format!("--group={}", group.name).into());
                         }
                         let nodes = Supervised::some(shared(protocol), group.clone(), program, &together)
                             .or_usage()?;
                         all.push((nodes, report));
-                        self.who.push((number, node));
+                        self.supervised.push((number, node));
                     }
                     (Some(place), absent) if absent || together.iter().any(has_moved) => {
-                        self.who.remove(place);
+                        self.supervised.remove(place);
                         all.remove(place).0.stop(Duration::from_secs(1));
                     }
                     _ => {}

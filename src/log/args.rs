@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub struct Log {
     /// The subcommand to run.
     #[command(subcommand)]
-    pub verb: LogCommand,
+    pub command: LogCommand,
 }
 
 /// Identifies a replicated log.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub struct Member {
     /// The membership change to make.
     #[command(subcommand)]
-    pub verb: MemberCommand,
+    pub command: MemberCommand,
 }
 
 /// Identifies a node of a running deployment.
@@ -33,7 +33,7 @@ pub enum MemberCommand {
     Add {
         /// The node to add.
         #[command(flatten)]
-        who: MemberName,
+        member: MemberName,
         /// The node's address; taken from the deployment file by default
         #[arg(value_name = "ADDRESS")]
         address: Option<String>,
@@ -42,13 +42,13 @@ pub enum MemberCommand {
     Remove {
         /// The node to remove.
         #[command(flatten)]
-        who: MemberName,
+        member: MemberName,
     },
     /// Give a stopped node a new address
     Move {
         /// The node to move.
         #[command(flatten)]
-        who: MemberName,
+        member: MemberName,
         /// The new address
         #[arg(value_name = "ADDRESS")]
         address: String,

@@ -133,11 +133,11 @@ pub fn relations(
     if protocol.name().starts_with("multi_paxos") {
         check_members(deployment)?;
     }
-    let role = protocol.roles()[usize::from(owner.seat.role)];
+    let role = protocol.roles()[usize::from(owner.position.role)];
     let mut relations = Vec::new();
     for &(_, name, tag) in released.relations.iter().filter(|(of, ..)| *of == role) {
         let current = || {
-            let same_name = Relation::all(protocol, owner.seat.role).into_iter().find(|r| r.name == name);
+            let same_name = Relation::all(protocol, owner.position.role).into_iter().find(|r| r.name == name);
             same_name.expect("the library protocol still has this durable relation")
         };
         let number = || Column::plain(u64::schema());

@@ -32,11 +32,7 @@ pub struct Rejected {
 
 impl Rejected {
     pub fn new(exit: Exit, message: String, assumption: Option<&Assumption>) -> Rejected {
-        Rejected {
-            error: anyhow::Error { exit, message },
-            assumption: assumption.cloned().map(Box::new),
-            step: None,
-        }
+        Rejected { error: exit.error(message), assumption: assumption.cloned().map(Box::new), step: None }
     }
 }
 
@@ -53,7 +49,7 @@ impl Comparison {
     /// written.
     pub fn run(self, original: &Original, derivation: &Derivation) -> Result<String, Rejected> {
         let (base, derived) = (&original.base, &derivation.protocol);
-        let Some(wanted) = self.wanted(original, derivation, true) else {
+        let Some(options) = self.options(original, derivation, true) else {
             return Ok("Not compared with the original protocol (`--check none`).".into());
         };
         if let Some(machine) = base.machines.first().filter(|_| derived.is_sharded()) {
@@ -69,8 +65,8 @@ impl Comparison {
         let gaps = super::validate::local_steps(original, derivation, self.seed)?;
         let help = "this takes longer if one request causes much work, as with large params; `--check none` skips the comparison";
         let checked = crate::verify::with_progress(help, || {
-            super::keys::check(derivation, &original.items, &wanted)?;
-            of_sources(base, derived, &original.items, &wanted).map_err(|what| {
+            super::keys::check(derivation, &original.items, &options)?;
+            of_sources(base, derived, &original.items, &options).map_err(|what| {
                 let message = format!(
                     "the result cannot be compared with `{}`: {what}\n  help: {UNCHECKED}",
                     base.name
@@ -82,7 +78,7 @@ impl Comparison {
         if !base.invariants.is_empty() {
             println!("  properties were not checked: run `verify` for that");
         }
-        if wanted.crashes == Some(0) && !derived.is_sharded() {
+        if options.crashes == Some(0) && !derived.is_sharded() {
             println!(
                 "  crashes were left out, because the plan assumes `crashes`: `verify {}` tests them",
                 derived.name
@@ -132,10 +128,11 @@ impl Comparison {
     /// Whether the comparison finds a difference. It prints nothing.
     pub fn differs(self, original: &Original, derivation: &Derivation) -> bool {
         let compare =
-            |wanted| of_sources(&original.base, &derivation.protocol, &original.items, &wanted).ok();
+            |options| of_sources(&original.base, &derivation.protocol, &original.items, &options).ok();
         let help = "this comparison of fewer steps finds the step that is at fault";
-        let checked =
-            crate::verify::with_progress(help, || self.wanted(original, derivation, false).and_then(compare));
+        let checked = crate::verify::with_progress(help, || {
+            self.options(original, derivation, false).and_then(compare)
+        });
         checked.is_some_and(|checked| checked.judgement() == Judgement::Different)
     }
 
@@ -148,13 +145,13 @@ impl Comparison {
         }
     }
 
-    /// The options of the comparison, which uses the deployment's params. Prints those params if `tell` is set.
-    fn wanted(self, original: &Original, derivation: &Derivation, tell: bool) -> Option<Options> {
+    /// The options of the comparison, which uses the deployment's params. Prints those params if `print_params` is set.
+    fn options(self, original: &Original, derivation: &Derivation, print_params: bool) -> Option<Options> {
         let (base, budget) = (&original.base, self.budget()?);
         let deployed = |(name, value): (String, toml_edit::Value)| -> Option<(String, Constant)> {
             let param = base.params.iter().find(|param| param.name == name);
             let constant = param.and_then(|param| source::constant(base, param, &value));
-            if tell {
+            if print_params {
                 let how = if constant.is_some() { "checked with" } else { "NOT checked with" };
                 println!("{how} `{name} = {value}` of the crate's deployment.toml");
             }

@@ -13,18 +13,18 @@ use anyhow::{Context, anyhow};
 
 /// Tests each assumed key by adding a table with that key, which keeps all rows and so stops its node at the first
 /// violation.
-pub fn check(derivation: &Derivation, items: &Items, wanted: &Options) -> Result<(), Rejected> {
+pub fn check(derivation: &Derivation, items: &Items, options: &Options) -> Result<(), Rejected> {
     for step in &derivation.steps {
         for assumed in &step.justification.assumptions {
             let Assumption::Key { relation, columns, once, .. } = assumed else { continue };
             let key = Key { role: step.rewrite.role(), relation, columns, once: *once };
-            let found = key.broken(&step.before, items, wanted).map_err(|why| {
+            let found = key.find_violation(&step.before, items, options).map_err(|why| {
                 let message = format!("an assumption cannot be tested: {why}\n  the rewrite assumes: {assumed}\n  help: {UNCHECKED}");
                 Rejected::new(Exit::Vacuous, message, Some(assumed))
             })?;
-            let Some((why, sure)) = found else { continue };
+            let Some((why, certain)) = found else { continue };
             let message = format!("the rewrite assumes: {assumed}\n  but a run had {why}");
-            if sure {
+            if certain {
                 let help = "\n  help: the key consists of the columns that all relations of the part share, including ghosts: add a column to them that distinguishes the two rows";
                 let message = message + "\n  nothing is written" + if *once { help } else { "" };
                 return Err(Rejected::new(Exit::Violation, message, Some(assumed)));
@@ -46,7 +46,12 @@ struct Key<'a> {
 impl Key<'_> {
     /// Searches for two rows of one run with the same key. Returns their description, and whether the finding is
     /// certain because all functions could be evaluated.
-    fn broken(&self, text: &str, items: &Items, wanted: &Options) -> anyhow::Result<Option<(String, bool)>> {
+    fn find_violation(
+        &self,
+        text: &str,
+        items: &Items,
+        options: &Options,
+    ) -> anyhow::Result<Option<(String, bool)>> {
         let Key { role, relation, columns, once } = *self;
         let parse = |text: &str| {
             anabranch_lang::reparse(text)
@@ -57,7 +62,7 @@ impl Key<'_> {
         let here = |r: &&Relation| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role);
         let found = p.relations.iter().find(here).with_context(|| format!("`{role}` has no `{relation}`"))?;
         let mut names = Names::of(&p);
-        let [table, time, witness, told] =
+        let [table, time, witness, row_message] =
             ["all_rows_ever", "time", "witness", "told"].map(|name| names.fresh(name));
         let vars = names.columns(&found.columns);
         let (first, rest): (Vec<_>, Vec<_>) =
@@ -77,11 +82,11 @@ impl Key<'_> {
         }
         let (row, values) = (row.join(", "), values.join(", "));
         let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
-        let wanted = Options { budget: wanted.budget / 3, tables: None, ..wanted.clone() };
+        let options = Options { budget: options.budget / 3, tables: None, ..options.clone() };
         let mut had_rows = false;
         let with = |more: &str| parse(&format!("{text} {more}"));
-        let mut search = |p: Protocol, wanted: Options, hint: &str| {
-            let checked = of_sources(&p, &p, items, &wanted)?;
+        let mut search = |p: Protocol, options: Options, hint: &str| {
+            let checked = of_sources(&p, &p, items, &options)?;
             let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
             had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
             let params = checked.params_text().map_or(String::new(), |text| format!(" (runs had {text})"));
@@ -99,25 +104,27 @@ impl Key<'_> {
         let keeping = (keeping.rules.len() < own.rules.len()).then(|| reread(&keeping)).transpose();
         let keeping = keeping.ok().context("the rules are not valid without their `forget` rules")?;
         // Keep an uncertain finding for now: a later search may find a certain one.
-        let mut unsure = None;
+        let mut uncertain = None;
         for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
             let Some(p) = p else { continue };
-            match search(p, Options { crashes: Some(0), ..wanted.clone() }, &format!("{hint}{how}"))? {
-                sure @ Some((_, true)) => return Ok(sure),
-                found => unsure = unsure.or(found),
+            match search(p, Options { crashes: Some(0), ..options.clone() }, &format!("{hint}{how}"))? {
+                certain @ Some((_, true)) => return Ok(certain),
+                found => uncertain = uncertain.or(found),
             }
         }
         let across = format!(
-            "role {witness}; message {told}({first}, {values}) to {witness};
-             at {role} {{ {told}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {told}({row}); }}"
+            "role {witness}; message {row_message}({first}, {values}) to {witness};
+             at {role} {{ {row_message}({row}) @ {witness}.at(0) <~ {body}; }} at {witness} {{ {keeps} {row_message}({row}); }}"
         );
         let apart = " (the last column distinguishes the two occurrences: they were at two instances, which `require` can rule out, or a crash came between them)";
         let found = match once {
-            true => {
-                search(with(&across)?, Options { instances: [(witness.clone(), 1)].into(), ..wanted }, apart)?
-            }
-            false => search(own, wanted, hint)?,
+            true => search(
+                with(&across)?,
+                Options { instances: [(witness.clone(), 1)].into(), ..options },
+                apart,
+            )?,
+            false => search(own, options, hint)?,
         };
-        if had_rows { Ok(found.or(unsure)) } else { Err(anyhow!("no run had a row of `{relation}`")) }
+        if had_rows { Ok(found.or(uncertain)) } else { Err(anyhow!("no run had a row of `{relation}`")) }
     }
 }

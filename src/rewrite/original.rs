@@ -160,7 +160,8 @@ fn check_sizes(plan: &Plan, derivation: &Derivation) -> Result<()> {
             ));
         }
         let whole = &role.part_of.map_or(role, |whole| p.role(whole)).name;
-        let Some((wanted, n)) = size.instances.zip(permitted.get(whole)).filter(|(wanted, n)| wanted != *n)
+        let Some((requested, n)) =
+            size.instances.zip(permitted.get(whole)).filter(|(requested, n)| requested != *n)
         else {
             continue;
         };
@@ -170,7 +171,7 @@ fn check_sizes(plan: &Plan, derivation: &Derivation) -> Result<()> {
                 "a `require` demands that, given the other roles in the plan and the default params".into()
             }
         };
-        eprintln!("warning: the deployment gets {n} instances of `{name}`, not {wanted}: {why}");
+        eprintln!("warning: the deployment gets {n} instances of `{name}`, not {requested}: {why}");
     }
     Ok(())
 }

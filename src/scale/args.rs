@@ -1,6 +1,6 @@
 //! The options of `anabranch scale`. The doc comments are the text of `--help`.
 
-use super::{ASSUMPTIONS, Effort, MOST_CLIENTS};
+use super::{ASSUMPTIONS, Effort, MAX_CLIENTS};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ pub struct Scale {
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// The number of machines; each runs one node
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MOST_NODES))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     pub nodes: u32,
     /// The requests to measure with; by default the first request and those that share an argument with it
     #[arg(long, value_name = "FILE")]
@@ -19,7 +19,7 @@ pub struct Scale {
     /// Your load, as a number of open requests; by default the plan is judged at its best load
     ///
     /// The measurement with this many clients decides how many nodes the deployment gets, and whether it is written.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MOST_CLIENTS))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_CLIENTS))]
     pub clients: Option<u32>,
     /// Kinds of assumptions that the plan may make; the report says what each would gain
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = ASSUMPTIONS)]
@@ -45,4 +45,4 @@ pub struct Scale {
 }
 
 /// Upper bound of `scale --nodes`, because `scale` runs all nodes on one machine.
-const MOST_NODES: i64 = 200;
+const MAX_NODES: i64 = 200;

@@ -46,7 +46,7 @@ impl Bench<'_> {
     /// A worker without probes reports no figures for rules.
     pub fn profile_with(&self, worker: &Worker) -> Result<Profiled> {
         let job = |directory| Job::Profile(self.measuring(vec![self.unchanged()], directory));
-        worker.run(job, |said| if let Said::Profiled(profiled) = said { Some(profiled) } else { None })
+        worker.run(job, |output| if let Said::Profiled(profiled) = output { Some(profiled) } else { None })
     }
 
     /// A checksum of what a profile depends on, apart from the rules and the Rust code.
@@ -83,7 +83,8 @@ impl Bench<'_> {
                 crashes,
                 tables,
             };
-            worker.run(job, |said| if let Said::Compared(compared) = said { Some(compared) } else { None })
+            worker
+                .run(job, |output| if let Said::Compared(compared) = output { Some(compared) } else { None })
         };
         match compare(worker) {
             Err(error) if error.is::<Aborted>() => {
@@ -102,7 +103,7 @@ impl Bench<'_> {
             counts.iter().map(|count| self.local(&chosen.derivation, &resized(&chosen.found.plan, count)));
         let all = std::iter::once(self.unchanged()).chain(scaled).collect();
         let job = |directory| Job::Measure(self.measuring(all, directory), self.clients);
-        worker.run(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
+        worker.run(job, |output| if let Said::Measured(gains) = output { Some(gains) } else { None })
     }
 
     /// Estimates the failures that stop the original, and those that stop the plan's deployment.

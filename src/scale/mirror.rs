@@ -70,7 +70,8 @@ impl Mirror {
             let mut below = self.reached.iter().chain([&self.workspace]);
             let is_whole =
                 path.starts_with(&self.workspace) || self.reached.iter().any(|r| path.starts_with(r));
-            if files.contains_key(&place) || !is_whole && !below.any(|wanted| wanted.starts_with(&path)) {
+            if files.contains_key(&place) || !is_whole && !below.any(|requested| requested.starts_with(&path))
+            {
                 continue;
             }
             let is_changed = files.keys().any(|file| file.starts_with(&place))

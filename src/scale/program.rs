@@ -6,7 +6,7 @@ use super::manifest::{FACADE, INNER, Layout, Main};
 use super::mirror::{self, Files, Mirror};
 use super::package::Package;
 use super::profiles;
-use crate::exit::{Result, describe, usage};
+use crate::exit::{Result, usage};
 use crate::rewrite::Original;
 use crate::rewrite::deployment::resolved;
 use crate::source;
@@ -171,7 +171,7 @@ impl Program<'_> {
     fn with_probes(&self) -> String {
         let Original { file, text, base, .. } = self.original;
         let text = &anabranch::core::saved::normalize(text);
-        let files = |named: &str| source::read(&file.with_file_name(named)).map_err(|error| describe(&error));
+        let files = |named: &str| source::read_import(file, named);
         let mut blocks = anabranch_lang::parse_file_with(text, &files).into_iter();
         let block = blocks.find(|found| found.outcome.protocol.as_ref().is_some_and(|p| p.name == base.name));
         let mut text = text.clone();
@@ -237,8 +237,8 @@ impl Program<'_> {
     }
 }
 
-fn has_ident(text: &str, wanted: &str) -> bool {
+fn has_ident(text: &str, requested: &str) -> bool {
     let mut idents = Default::default();
     text.parse().iter().for_each(|tokens| anabranch_lang::expr::idents(tokens, &mut idents));
-    idents.contains(wanted)
+    idents.contains(requested)
 }

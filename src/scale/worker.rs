@@ -101,13 +101,13 @@ impl Worker {
             .take()
             .into_iter()
             .flat_map(|out| BufReader::new(out).lines().map_while(std::io::Result::ok));
-        for said in lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok()) {
-            if said["message"]["level"] == "error" {
-                errors += said["message"]["rendered"].as_str().unwrap_or_default();
-            } else if said["fresh"] == false {
-                progress.show(format!("compiled {}", said["target"]["name"].as_str().unwrap_or_default()));
+        for output in lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok()) {
+            if output["message"]["level"] == "error" {
+                errors += output["message"]["rendered"].as_str().unwrap_or_default();
+            } else if output["fresh"] == false {
+                progress.show(format!("compiled {}", output["target"]["name"].as_str().unwrap_or_default()));
             }
-            executable = said["executable"].as_str().map(PathBuf::from).or(executable);
+            executable = output["executable"].as_str().map(PathBuf::from).or(executable);
         }
         let is_built = child.wait().with_context(failed)?.success();
         let Some(executable) = executable.filter(|_| is_built) else {

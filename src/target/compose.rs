@@ -97,7 +97,8 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     ];
     let step = |instance: &Instance| {
         let nodes = site.node_names(&instance.nodes).join(" ");
-        let commands = ["stop", "up -d --no-build"].map(|verb| format!("docker compose {verb} {nodes}"));
+        let commands =
+            ["stop", "up -d --no-build"].map(|subcommand| format!("docker compose {subcommand} {nodes}"));
         (instance.name.clone(), commands.into())
     };
     let mut steps: Vec<_> = site.instances.iter().map(step).collect();

@@ -26,7 +26,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn run(site: &Site<'_>) -> Result<()> {
     let mut hosts: Vec<Remote<'_>> = site.hosts()?.into_iter().map(|host| Remote::new(site, host)).collect();
     let (chosen, is_all) = (chosen(site)?, site.args.nodes.is_empty());
-    hosts.retain(|remote| is_all || chosen.iter().any(|instance| !remote.host.share(instance).is_empty()));
+    hosts.retain(|remote| is_all || chosen.iter().any(|instance| !remote.host.nodes_of(instance).is_empty()));
     if site.args.stop {
         return stop(site, &hosts, (!is_all).then_some(&chosen));
     }
@@ -72,7 +72,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
         }
         for (remote, instances) in hosts.iter().zip(&stopped) {
             let nodes: Vec<NodeIndex> =
-                instances.iter().flat_map(|one| remote.host.share(one)).filter(is_awaited).collect();
+                instances.iter().flat_map(|one| remote.host.nodes_of(one)).filter(is_awaited).collect();
             if !nodes.is_empty() {
                 wait(site, remote, &nodes, started)?;
                 println!("{}: {} ready", remote.host.name, site.node_names(&nodes).join(", "));
@@ -100,7 +100,7 @@ fn chosen<'a>(site: &'a Site<'a>) -> Result<Vec<&'a Instance>> {
 fn start_stopped(hosts: &[Remote<'_>], chosen: &[&Instance], unreachable: &[String]) -> anyhow::Error {
     let mut problems = unreachable.to_vec();
     for remote in hosts {
-        let here = Vec::from_iter(chosen.iter().copied().filter(|one| !remote.host.share(one).is_empty()));
+        let here = Vec::from_iter(chosen.iter().copied().filter(|one| !remote.host.nodes_of(one).is_empty()));
         let gateway = || if remote.had_gateway { Ok(()) } else { restart_gateway(remote) };
         problems.extend(remote.start(&here).and_then(|()| gateway()).err().map(|error| describe(&error)));
     }
@@ -131,7 +131,7 @@ fn stop(site: &Site<'_>, hosts: &[Remote<'_>], only: Option<&Vec<&Instance>>) ->
         let (stopped, nodes) = match only {
             None => (remote.stop_all(), remote.host.nodes.clone()),
             Some(some) => {
-                (remote.stop_some(some), some.iter().flat_map(|one| remote.host.share(one)).collect())
+                (remote.stop_some(some), some.iter().flat_map(|one| remote.host.nodes_of(one)).collect())
             }
         };
         match stopped {

@@ -66,7 +66,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     let install = site.fill(include_str!("systemd.install.sh.in"), &values);
     site.put("install.sh", &install)?;
     let by_hand = hosts.iter().filter(|_| !site.is_rescale);
-    site.tell(&format!("by hand: as root, from a copy of {},", site.out().display()));
+    site.print_instructions(&format!("by hand: as root, from a copy of {},", site.out().display()));
     for host in by_hand {
         let init = Some(site.founders(&host.nodes)).filter(|nodes| !nodes.is_empty());
         let init = init.map(|nodes| {
@@ -80,7 +80,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
             all_units(host)
         );
     }
-    site.tell("or from here, over SSH as root (for a login with sudo, set SSH='ssh -l USER'):");
+    site.print_instructions("or from here, over SSH as root (for a login with sudo, set SSH='ssh -l USER'):");
 
     let each = |line: &dyn Fn(&Host, String) -> String, between: &str| {
         Vec::from_iter(hosts.iter().map(|host| line(host, shell_word(&host.name)))).join(between)
@@ -105,12 +105,12 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     ];
     let step = |instance: &Instance| {
         let mut commands = Vec::new();
-        for verb in ["stop", "enable --now"] {
-            for host in hosts.iter().filter(|host| !host.share(instance).is_empty()) {
+        for subcommand in ["stop", "enable --now"] {
+            for host in hosts.iter().filter(|host| !host.nodes_of(instance).is_empty()) {
                 commands.push(format!(
-                    "on {} systemctl {verb} {}",
+                    "on {} systemctl {subcommand} {}",
                     shell_word(&host.name),
-                    units(&host.share(instance))
+                    units(&host.nodes_of(instance))
                 ));
             }
         }
@@ -118,7 +118,8 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     };
     let mut steps: Vec<_> = site.instances.iter().map(step).collect();
     for host in hosts.iter().filter(|host| host.has_gateway) {
-        let command = |verb| format!("on {} systemctl {verb} {name}@gateway", shell_word(&host.name));
+        let command =
+            |subcommand| format!("on {} systemctl {subcommand} {name}@gateway", shell_word(&host.name));
         steps.push(("the gateway".into(), ["enable", "restart"].map(command).into()));
     }
     let functions = site.fill(include_str!("systemd.sh.in"), &values);

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 pub struct Workflows {
     /// The subcommand to run.
     #[command(subcommand)]
-    pub verb: WorkflowsCommand,
+    pub command: WorkflowsCommand,
 }
 
 /// Identifies a workflow run.

@@ -42,10 +42,10 @@ pub fn run(args: &Serve) -> Result {
         });
         let work = async {
             if deployment.is_some() {
-                return workflows.work(definitions(&endpoints), stop.come()).await;
+                return workflows.work(definitions(&endpoints), stop.received()).await;
             }
             // The node in this process runs the functions itself.
-            stop.come().await;
+            stop.received().await;
             Ok(())
         };
         if let Some(apps) = endpoints.apps.clone() {

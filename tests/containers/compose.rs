@@ -69,14 +69,14 @@ impl Project {
         fs::write(format!("{}/workload.toml", self.dir), format!("durability = 'off'\n{sizes}{requests}"))
             .unwrap();
         let assumed = if suffix == "sharded" { "--assume commute" } else { "" };
-        let said = self.run(&format!(
+        let printed = self.run(&format!(
             "'{}' scale '{source}/src/lib.rs' --nodes 12 --workload workload.toml {assumed} --out crate
              export CARGO_TARGET_DIR=\"$PWD/../containers-target\"
              cargo build --release --manifest-path crate/Cargo.toml --features anabranch-cli/tls,anabranch-cli/gateway
              cp \"$CARGO_TARGET_DIR/release/$(basename crate/*.plan.toml .plan.toml)\" scaled",
             env!("CARGO_BIN_EXE_anabranch")
         ));
-        println!("{said}");
+        println!("{printed}");
         self.run("cat crate/$(basename crate/*.plan.toml .plan.toml).toml").parse().unwrap()
     }
 
@@ -200,7 +200,7 @@ fn resize(file: &mut Table, size: impl Fn(i64) -> i64) {
 }
 
 /// Returns what the clients were told, and the project, which still runs.
-fn story(case: Case) -> (Vec<Operation>, Project) {
+fn scenario(case: Case) -> (Vec<Operation>, Project) {
     let name = format!("anabranch-test-{}", case.original.replace('_', "-"));
     let mut project = Project { dir: prepare(case.original), name, case, gateway: None };
     let Case { original, params: [before, after], workload, gateways, instances, .. } = project.case;
@@ -237,30 +237,30 @@ fn story(case: Case) -> (Vec<Operation>, Project) {
     let starts = || project.inspect(&all.join(" "), "{{.State.StartedAt}}");
     let first_starts = starts();
     project.run("./scaled deploy two.toml --target compose --out broken --image anabranch-test-broken; head -c 999 scaled >broken/scaled");
-    let said =
+    let printed =
         sh(&project.shell("trap 'docker rmi anabranch-test-broken' EXIT; sh broken/update.sh restart"))
             .unwrap_err();
-    assert!(said.contains("so no node was stopped") && starts() == first_starts, "{said}");
+    assert!(printed.contains("so no node was stopped") && starts() == first_starts, "{printed}");
 
     // Nor does a port that is taken.
     let taken = gateways[1];
     project.run(&format!("cp two.toml taken.toml; echo \"[compose]\npublish = '{taken}'\" >>taken.toml"));
-    let said =
+    let printed =
         sh(&project.shell("./scaled deploy taken.toml --target compose --out taken; sh taken/update.sh"))
             .unwrap_err();
-    assert!(said.contains("A port cannot be published") && starts() == first_starts, "{said}");
+    assert!(printed.contains("A port cannot be published") && starts() == first_starts, "{printed}");
 
     // Nor do more CPUs than the host has.
     project.run("sed 's/^cpus = .*/cpus = 9999/' two.toml >large.toml");
-    let said =
+    let printed =
         sh(&project
             .shell("./scaled deploy large.toml --target compose --out large; sh large/update.sh restart"))
         .unwrap_err();
-    assert!(said.contains("A CPU limit cannot be applied") && starts() == first_starts, "{said}");
+    assert!(printed.contains("A CPU limit cannot be applied") && starts() == first_starts, "{printed}");
 
     project.write("two", "scaled", &scaled, after);
-    let said = project.run("./scaled deploy two.toml --target compose --out two; sh two/update.sh");
-    assert!(said.contains("\nupdating the gateway"), "the update is not a rolling one: {said}");
+    let printed = project.run("./scaled deploy two.toml --target compose --out two; sh two/update.sh");
+    assert!(printed.contains("\nupdating the gateway"), "the update is not a rolling one: {printed}");
     assert!(starts().lines().zip(first_starts.lines()).all(|(now, then)| now != then));
     load.is_served();
 
@@ -276,7 +276,7 @@ fn story(case: Case) -> (Vec<Operation>, Project) {
 }
 
 pub fn two_pc() {
-    let (operations, project) = story(Case {
+    let (operations, project) = scenario(Case {
         original: "two_pc",
         suffix: "scaled",
         instances: &[("coordinator", 1), ("participant", 2)],
@@ -318,7 +318,7 @@ pub fn two_pc() {
 }
 
 pub fn multi_paxos() {
-    let (operations, project) = story(Case {
+    let (operations, project) = scenario(Case {
         original: "multi_paxos",
         suffix: "sharded",
         instances: &[("proposer", 2), ("acceptor", 3), ("replica", 1)],

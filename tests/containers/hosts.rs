@@ -80,25 +80,25 @@ impl Site {
 
     #[track_caller]
     fn fails(&self, commands: &str, words: &str) {
-        let said = self.attempt(commands).expect_err(commands);
-        assert!(said.contains(words), "{said}");
+        let printed = self.attempt(commands).expect_err(commands);
+        assert!(printed.contains(words), "{printed}");
     }
 
     fn await_login(&self, host: &str) {
         eventually("a host accepts logins", || self.attempt(&format!("ssh {host} true")).is_ok());
     }
 
-    fn engine(&self, verb: &str, host: &str) {
-        must(&format!("docker {verb} {}-{host}", self.name));
+    fn engine(&self, subcommand: &str, host: &str) {
+        must(&format!("docker {subcommand} {}-{host}", self.name));
     }
 
     /// Writes the value of a key, and checks what it replaces.
     #[track_caller]
     fn swap(&self, before: &str, value: &str) {
-        let said = self.run(&format!(
+        let printed = self.run(&format!(
             "./program call out/client.toml submit 'Put(\"key\", \"{value}\")' --timeout 1min"
         ));
-        assert!(said.contains(before), "{said}");
+        assert!(printed.contains(before), "{printed}");
     }
 
     /// The process ids of all nodes, once they are ready.
@@ -214,8 +214,8 @@ pub fn systemd() {
     assert_eq!(site.processes(), running);
 
     site.write("[params]\nkeep = 5000");
-    let said = site.run(&format!("echo >>program; {generate}; {update}"));
-    assert!(said.contains("\nupdating replica.2"), "the update is not a rolling one: {said}");
+    let printed = site.run(&format!("echo >>program; {generate}; {update}"));
+    assert!(printed.contains("\nupdating replica.2"), "the update is not a rolling one: {printed}");
     assert!(site.processes().iter().zip(&running).all(|(now, then)| now != then));
     assert!(!limits_of("replica.1").contains("75000"));
     site.run("ssh host3 /usr/local/lib/anabranch/shop/program.previous --version");

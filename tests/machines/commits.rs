@@ -101,7 +101,7 @@ fn applied(protocol: &dyn Protocol, deployment: &Deployment) -> BTreeMap<u32, BT
             deployment.events_dir.as_ref().expect("it is set").join(deployment.node_name(node) + ".events");
         let events = std::fs::read_to_string(file).expect("its events");
         let payloads = events.lines().filter_map(|line| line.rsplit('"').nth(1)).map(String::from);
-        applied.entry(layout.seat(node).expect("a node").instance).or_default().extend(payloads);
+        applied.entry(layout.position(node).expect("a node").instance).or_default().extend(payloads);
     }
     applied
 }

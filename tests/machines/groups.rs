@@ -183,7 +183,7 @@ impl<'a> Cluster<'a> {
             let fault = option("--fault").unwrap_or(FAULTS[turn % FAULTS.len()].into());
             let group = rng.pick(&groups);
             let (node, length) = (rng.pick(group).0 as usize, *rng.pick(&LENGTHS_MS));
-            self.shared.say(&format!("{fault} {} for {length} ms", self.machines[node].name));
+            self.shared.log(&format!("{fault} {} for {length} ms", self.machines[node].name));
             self.machines[node].set_fault(&fault, true);
             self.pass(length);
             if self.case.is_replicated && length > 1000 {

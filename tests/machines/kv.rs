@@ -1,6 +1,6 @@
 //! Clients of MultiPaxos, whose history must be linearizable.
 
-use crate::{CLIENTS, PATIENCE, Shared};
+use crate::{CLIENTS, Shared, TIMEOUT};
 use anabranch::client::{CallError, Client};
 use anabranch::core::data::Bytes;
 use anabranch::core::node::Protocol;
@@ -32,17 +32,18 @@ struct Recorded {
 /// Runs closed-loop clients until the run is over, and checks their history. Returns a report.
 pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Shared>, seed: u64) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let told = Rc::new(RefCell::new(Recorded { rounds: BTreeMap::new(), asked: 0, unknown: 0, refused: 0 }));
+    let recorded =
+        Rc::new(RefCell::new(Recorded { rounds: BTreeMap::new(), asked: 0, unknown: 0, refused: 0 }));
     // For each key: the values that it may have at the end.
     let (mut held, mut longest, mut checked) = (BTreeMap::new(), 0, 0);
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let client = Client::connect(protocol, deployment).await.expect("all are ready");
         let mut clients = Vec::new();
         for number in 0..CLIENTS {
-            let (client, shared, told) = (client.clone(), shared.clone(), told.clone());
-            clients.push(tokio::task::spawn_local(
-                async move { ask(client, &shared, &told, number, seed).await },
-            ));
+            let (client, shared, recorded) = (client.clone(), shared.clone(), recorded.clone());
+            clients.push(tokio::task::spawn_local(async move {
+                ask(client, &shared, &recorded, number, seed).await
+            }));
         }
         let (mut silent, mut last, mut done) = (0, 0, 0);
         // Count iterations instead of real time, so that a stall of this process is not blamed on the nodes.
@@ -50,50 +51,50 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
             tokio::time::sleep(Duration::from_millis(100)).await;
             let answered = shared.answered.load(Relaxed);
             let now = shared.now();
-            if answered != last || shared.excused.load(Relaxed) > now || shared.over.load(Relaxed) {
+            if answered != last || shared.faulty_until.load(Relaxed) > now || shared.over.load(Relaxed) {
                 (silent, last) = (0, answered);
             } else {
                 silent += 100;
                 longest = longest.max(silent);
-                if silent == PATIENCE.as_millis() as u64 {
+                if silent == TIMEOUT.as_millis() as u64 {
                     shared.wrong(format!("no response for {silent} ms, with one faulty machine"));
                 }
             }
             if now / ROUND.as_millis() as u64 >= done + 2 {
-                checked += check(&client, shared, &told, done, &mut held).await;
+                checked += check(&client, shared, &recorded, done, &mut held).await;
                 done += 1;
             }
         }
-        let left: Vec<u64> = told.borrow().rounds.keys().copied().collect();
+        let left: Vec<u64> = recorded.borrow().rounds.keys().copied().collect();
         for round in left {
-            checked += check(&client, shared, &told, round, &mut held).await;
+            checked += check(&client, shared, &recorded, round, &mut held).await;
         }
         for (key, may) in &held {
-            let value = insist(&client, key).await;
+            let value = retry_until_answered(&client, key).await;
             if !may.contains(&value) {
                 shared.wrong(format!("{key:?} holds {value:?} at the end, and not one of {may:?}"));
             }
         }
     });
-    let told = told.borrow();
+    let recorded = recorded.borrow();
     format!(
         "{} requests, {checked} answers checked, {} with unknown outcome, {} not done; {} keys as they were left; longest silence with one faulty machine: {longest} ms",
-        told.asked,
-        told.unknown,
-        told.refused,
+        recorded.asked,
+        recorded.unknown,
+        recorded.refused,
         held.len()
     )
 }
 
-async fn ask(client: Client, shared: &Shared, told: &RefCell<Recorded>, number: usize, seed: u64) {
-    let (mut dice, generate) = (Rng::part(seed, 1 + number as u64), commands_and_reads());
+async fn ask(client: Client, shared: &Shared, recorded: &RefCell<Recorded>, number: usize, seed: u64) {
+    let (mut rng, generate) = (Rng::part(seed, 1 + number as u64), commands_and_reads());
     while !shared.over.load(Relaxed) {
-        tokio::time::sleep(Duration::from_millis(dice.below(20) as u64)).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(20) as u64)).await;
         let round = shared.now() / ROUND.as_millis() as u64;
         let (name, mut args) = {
-            let mut told = told.borrow_mut();
-            told.asked += 1;
-            generate(&mut dice, told.asked)
+            let mut recorded = recorded.borrow_mut();
+            recorded.asked += 1;
+            generate(&mut rng, recorded.asked)
         };
         let Value::Variant(_, _, fields) = &mut args[0] else { unreachable!("a command") };
         let mut own = fields.to_vec();
@@ -101,30 +102,33 @@ async fn ask(client: Client, shared: &Shared, told: &RefCell<Recorded>, number: 
             own[0] = Value::Bytes(Bytes::from(format!("{round} {}", String::from_utf8_lossy(key))));
         }
         *fields = own.into();
-        let at = |told: &RefCell<Recorded>, note: &dyn Fn(&mut Recorder, u64)| {
+        let at = |recorded: &RefCell<Recorded>, note: &dyn Fn(&mut Recorder, u64)| {
             let now = shared.began.elapsed().as_micros() as u64;
-            note(told.borrow_mut().rounds.entry(round).or_insert_with(|| Recorder::new(CLIENTS + 1)), now);
+            note(
+                recorded.borrow_mut().rounds.entry(round).or_insert_with(|| Recorder::new(CLIENTS + 1)),
+                now,
+            );
         };
-        at(told, &|history, now| history.invoke(number, now, "submit", args[0].clone()));
+        at(recorded, &|history, now| history.invoke(number, now, "submit", args[0].clone()));
         match client.call(&name, &args).await {
             Ok(Value::Tuple(reply)) => {
                 shared.answered.fetch_add(1, Relaxed);
-                at(told, &|history, now| history.ok(number, now, reply[0].clone()));
+                at(recorded, &|history, now| history.ok(number, now, reply[0].clone()));
             }
             Err(CallError::NotSent(why)) => {
-                told.borrow_mut().refused += 1;
-                at(told, &|history, now| history.fail(number, now, &why));
+                recorded.borrow_mut().refused += 1;
+                at(recorded, &|history, now| history.fail(number, now, &why));
             }
             other => {
-                told.borrow_mut().unknown += 1;
-                at(told, &|history, now| history.info(number, now, &format!("{other:?}")));
+                recorded.borrow_mut().unknown += 1;
+                at(recorded, &|history, now| history.info(number, now, &format!("{other:?}")));
             }
         }
     }
 }
 
 /// Reads a key, retrying until it succeeds.
-async fn insist(client: &Client, key: &Value) -> Value {
+async fn retry_until_answered(client: &Client, key: &Value) -> Value {
     let get = Value::Variant(0, "Get".into(), [key.clone()].into());
     loop {
         if let Ok(Value::Tuple(reply)) = client.call("submit", std::slice::from_ref(&get)).await {
@@ -138,11 +142,11 @@ async fn insist(client: &Client, key: &Value) -> Value {
 async fn check(
     client: &Client,
     shared: &Shared,
-    told: &RefCell<Recorded>,
+    recorded: &RefCell<Recorded>,
     round: u64,
     held: &mut BTreeMap<Value, BTreeSet<Value>>,
 ) -> usize {
-    let Some(mut history) = told.borrow_mut().rounds.remove(&round) else { return 0 };
+    let Some(mut history) = recorded.borrow_mut().rounds.remove(&round) else { return 0 };
     let mut open: BTreeMap<_, &Value> = BTreeMap::new();
     let past = history.history().clone();
     let mut own: BTreeMap<Value, BTreeSet<Value>> = BTreeMap::new();
@@ -173,7 +177,7 @@ async fn check(
     for (key, may) in &mut own {
         let now = shared.began.elapsed().as_micros() as u64;
         history.invoke(CLIENTS, now, "submit", Value::Variant(0, "Get".into(), [key.clone()].into()));
-        let value = insist(client, key).await;
+        let value = retry_until_answered(client, key).await;
         history.ok(CLIENTS, shared.began.elapsed().as_micros() as u64, value.clone());
         may.insert(value);
     }

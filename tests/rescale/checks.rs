@@ -1,6 +1,6 @@
 //! Workloads for two-phase commit and MultiPaxos, and the checks of their histories.
 
-use crate::load::{CLIENTS, Operation, Outcome, insist};
+use crate::load::{CLIENTS, Operation, Outcome, retry_until_answered};
 use anabranch::core::value::Value;
 use anabranch_verifier::check::{Model, Verdict, commit::atomic_commit, linear};
 use anabranch_verifier::history::{History, Recorder};
@@ -139,7 +139,9 @@ pub fn commands(client: usize, number: usize, rng: &mut Rng) -> (&'static str, s
 
 /// Reads all keys once more, and checks the history.
 pub fn check_commands(mut operations: Vec<Operation>, gateway: &str) {
-    let read = |key| insist(gateway, "submit", json!({ "command": { "Get": bytes(&format!("key {key}")) } }));
+    let read = |key| {
+        retry_until_answered(gateway, "submit", json!({ "command": { "Get": bytes(&format!("key {key}")) } }))
+    };
     operations.extend((0..KEYS).map(read));
     let access = |operation: &Operation| -> Option<Access> {
         let earlier = |reply: &serde_json::Value| {

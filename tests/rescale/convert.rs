@@ -86,8 +86,8 @@ impl Site {
             .args(["rescale", &format!("{old}.toml"), "--to", &format!("{new}.toml")])
             .args(flags);
         let output = command.output().unwrap();
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(said) } else { Err(said) }
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(printed) } else { Err(printed) }
     }
 
     #[track_caller]
@@ -101,8 +101,8 @@ impl Site {
         let (before, file) = (files(&data), || fs::read(self.path(&format!("{new}.toml"))).unwrap());
         let text = file();
         for flags in [&["--check"][..], &[]] {
-            let said = self.attempt(old, new, flags).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let printed = self.attempt(old, new, flags).unwrap_err();
+            assert!(printed.contains(why), "{printed}");
         }
         assert!(files(&data) == before && file() == text, "a refused rescale changed files");
     }
@@ -171,15 +171,15 @@ fn copies_of_tables_and_views_are_filled() {
         }
     });
     for (old, new) in [("original", "two"), ("two", "three"), ("three", "back")] {
-        let said = site.attempt(old, new, &["--format", "json"]).unwrap();
-        let report: serde_json::Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
+        let printed = site.attempt(old, new, &["--format", "json"]).unwrap();
+        let report: serde_json::Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
         let rows = |table: &str| -> u64 {
             report["rows"].as_object().unwrap().values().filter_map(|node| node[table].as_u64()).sum()
         };
         assert_eq!(
             (rows("members"), rows("senior")),
             if new == "back" { (15, 0) } else { (30, 10) },
-            "{said}"
+            "{printed}"
         );
         site.serve(new, async |client| {
             for k in 0..10 {
@@ -293,8 +293,8 @@ fn what_cannot_be_converted_changes_nothing() {
     fs::rename(site.path("data-wide/gate.0.2"), site.path("data-narrow/gate.0.2")).unwrap();
     site.refuses("narrow", "wide", "gate.0.2 has rows, but `gate` has run with 1 instances of 2 partitions");
     site.file("unused", "till", "roles.gate.instances = 2");
-    let said = site.attempt("unused", "scaled", &[]).unwrap_err();
-    assert!(said.contains("has no data directory"), "{said}");
+    let printed = site.attempt("unused", "scaled", &[]).unwrap_err();
+    assert!(printed.contains("has no data directory"), "{printed}");
 }
 
 fn a_bind_mount_stays_in_place() {
@@ -338,11 +338,11 @@ fn a_rescale_is_undone_until_a_node_starts() {
     assert!(LocalCluster::start(Arc::new(protocol), old).is_err(), "the old nodes start");
     fs::remove_dir_all(data.join("before-rescaling/participant.1")).unwrap();
     let converted = files(&data);
-    let said = site.attempt("original", "scaled", &["--undo"]).unwrap_err();
-    assert!(said.contains("cannot be undone") && files(&data) == converted, "{said}");
+    let printed = site.attempt("original", "scaled", &["--undo"]).unwrap_err();
+    assert!(printed.contains("cannot be undone") && files(&data) == converted, "{printed}");
     site.serve("scaled", commit);
-    let said = site.attempt("original", "scaled", &["--undo"]).unwrap_err();
-    assert!(said.contains("has started with the new data"), "{said}");
+    let printed = site.attempt("original", "scaled", &["--undo"]).unwrap_err();
+    assert!(printed.contains("has started with the new data"), "{printed}");
     site.serve("scaled", commit);
 }
 

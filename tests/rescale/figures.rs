@@ -68,17 +68,17 @@ pub fn rescaling(rows: u64) {
             Load::start(&[crate::hosts::GATEWAY], |_, _, rng| ("has", json!({ "key": rng.below(1000) })));
         load.is_served();
         let (is_over, began) = (AtomicBool::new(false), Instant::now());
-        let (said, memory) = std::thread::scope(|scope| {
+        let (printed, memory) = std::thread::scope(|scope| {
             let watcher = scope.spawn(|| peak_memory(&is_over));
-            let said = hosts
+            let printed = hosts
                 .run(new, &format!("rescale {old}.toml --to {new}.toml --target ssh --format json"))
                 .unwrap();
             is_over.store(true, Relaxed);
-            (said, watcher.join().unwrap())
+            (printed, watcher.join().unwrap())
         });
         let took = began.elapsed();
         load.is_served();
-        let report: serde_json::Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
+        let report: serde_json::Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
         assert_eq!(
             report["rows"]
                 .as_object()

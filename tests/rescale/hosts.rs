@@ -113,8 +113,8 @@ impl Hosts {
 
     pub fn run(&self, name: &str, arguments: &str) -> Result<String, String> {
         let output = self.command(name, arguments).output().unwrap();
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(said) } else { Err(said) }
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(printed) } else { Err(printed) }
     }
 
     /// Kills the command a moment after it has announced `step`. Returns whether it got that far.
@@ -122,16 +122,16 @@ impl Hosts {
         let mut child =
             self.command(name, arguments).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
-        let mut said = String::new();
+        let mut printed = String::new();
         let is_reached = lines.any(|line| {
-            said += &format!("{line}\n");
+            printed += &format!("{line}\n");
             line == step
         });
         std::thread::sleep(delay);
         if is_reached {
             child.kill().unwrap();
         }
-        assert!(child.wait().unwrap().success() || is_reached, "before `{step}`:\n{said}");
+        assert!(child.wait().unwrap().success() || is_reached, "before `{step}`:\n{printed}");
         is_reached
     }
 

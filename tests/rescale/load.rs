@@ -50,7 +50,7 @@ pub fn post(gateway: &str, client: usize, name: &str, arguments: Value) -> Opera
 }
 
 /// A request that must get a response, once the load has ended.
-pub fn insist(gateway: &str, name: &str, arguments: Value) -> Operation {
+pub fn retry_until_answered(gateway: &str, name: &str, arguments: Value) -> Operation {
     let operation = post(gateway, 0, name, arguments);
     assert!(matches!(operation.outcome, Outcome::Response(_)), "{operation:?}");
     operation

@@ -5,7 +5,7 @@
 
 use crate::checks::{self, Access};
 use crate::hosts::{GATEWAY, Hosts};
-use crate::load::{CLIENTS, Load, Operation, Outcome, Workload, insist};
+use crate::load::{CLIENTS, Load, Operation, Outcome, Workload, retry_until_answered};
 use crate::{eventually, must, network, protocol};
 use anabranch::control::Control;
 use anabranch::core::node::NodeIndex;
@@ -30,7 +30,7 @@ const STEPS: [&str; 9] = [
     "starting",
 ];
 
-struct Story {
+struct Scenario {
     protocols: [&'static str; 2],
     /// The instances of each original role.
     roles: &'static [(&'static str, u32)],
@@ -40,7 +40,7 @@ struct Story {
     before: fn(&mut Hosts, &str),
 }
 
-impl Story {
+impl Scenario {
     /// Returns what the clients were told, and the hosts, where the deployment `four` runs.
     fn run(&self) -> Option<(Vec<Operation>, Hosts)> {
         let [original, scaled] = self.protocols;
@@ -72,8 +72,8 @@ impl Story {
             hosts.kill(|host| old == "two" && host > 2, "");
             hosts.run(new, &rescale).unwrap();
             load.is_served();
-            let said = hosts.run(new, &format!("{rescale} --undo")).unwrap_err();
-            assert!(said.contains("has started with the new data"), "{said}");
+            let printed = hosts.run(new, &format!("{rescale} --undo")).unwrap_err();
+            assert!(printed.contains("has started with the new data"), "{printed}");
         }
         load.is_served();
         Some((load.finish(), hosts))
@@ -87,8 +87,8 @@ fn refuses_hosts_that_disagree(hosts: &mut Hosts, roles: &[(&str, u32)], rescale
     let list = hosts.dir.join(address).join("anabranch/one/data/nodes");
     let text = std::fs::read_to_string(&list).unwrap();
     std::fs::write(&list, format!("{text}{role}: {instances} instances with 3 partitions each\n")).unwrap();
-    let said = hosts.run("four", rescale).unwrap_err();
-    assert!(said.contains("disagree") && said.contains("Nothing was changed"), "{said}");
+    let printed = hosts.run("four", rescale).unwrap_err();
+    assert!(printed.contains("disagree") && printed.contains("Nothing was changed"), "{printed}");
     std::fs::write(&list, text).unwrap();
 }
 
@@ -112,14 +112,14 @@ fn leave_in_doubt(hosts: &mut Hosts, running: &str) {
 }
 
 fn two_pc() {
-    let story = Story {
+    let scenario = Scenario {
         protocols: ["two_pc", "two_pc_scaled"],
         roles: &[("coordinator", 1), ("participant", 2)],
         settings: "params.patience = '10min'",
         workload: checks::commits,
         before: leave_in_doubt,
     };
-    let Some((operations, hosts)) = story.run() else { return };
+    let Some((operations, hosts)) = scenario.run() else { return };
     let deployment = hosts.load("four");
     for (role, table) in [("coordinator", "active"), ("participant", "prepared"), ("coordinator", "owed")] {
         eventually(&format!("`{table}` is empty"), || rows(&deployment, role, table) == 0);
@@ -135,20 +135,20 @@ fn two_pc() {
 }
 
 fn multi_paxos() {
-    let story = Story {
+    let scenario = Scenario {
         protocols: ["multi_paxos", "multi_paxos_sharded"],
         roles: &[("proposer", 1), ("acceptor", 3), ("replica", 1)],
         settings: "",
         workload: checks::commands,
         before: |_, _| {},
     };
-    let Some((operations, _hosts)) = story.run() else { return };
+    let Some((operations, _hosts)) = scenario.run() else { return };
     checks::check_commands(operations, GATEWAY);
 }
 
 /// Even clients have two accounts of their own, whose history is checked. The others contend for four accounts.
 fn bank() {
-    let story = Story {
+    let scenario = Scenario {
         protocols: ["ledger", "ledger_scaled"],
         roles: &[("bank", 1)],
         settings: "",
@@ -164,13 +164,15 @@ fn bank() {
         },
         before: |_, _| {},
     };
-    let Some((mut operations, _hosts)) = story.run() else { return };
+    let Some((mut operations, _hosts)) = scenario.run() else { return };
     let own = (0..CLIENTS)
         .step_by(2)
         .map(|client| vec![format!("first of {client}"), format!("second of {client}")]);
     for accounts in own.chain([Vec::from_iter((0..4).map(|n| format!("shared {n}")))]) {
         let balances = Vec::from_iter(
-            accounts.iter().map(|account| insist(GATEWAY, "balance", json!({ "account": account }))),
+            accounts
+                .iter()
+                .map(|account| retry_until_answered(GATEWAY, "balance", json!({ "account": account }))),
         );
         let amount = |read: &Operation| {
             if let Outcome::Response(reply) = &read.outcome { reply["amount"].as_i64() } else { None }

@@ -24,17 +24,17 @@ async fn under_kills(cluster: &mut Cluster, step: impl AsyncFn(usize, &mut Rng) 
     for client in 0..CLIENTS {
         let (step, is_over) = (step.clone(), is_over.clone());
         clients.spawn_local(async move {
-            let mut dice = Rng::new(client as u64);
+            let mut rng = Rng::new(client as u64);
             while !is_over.get() {
-                step(client, &mut dice).await;
+                step(client, &mut rng).await;
                 sleep(Duration::from_millis(5)).await;
             }
         });
     }
-    let (mut dice, mut down) = (Rng::new(7), VecDeque::new());
+    let (mut rng, mut down) = (Rng::new(7), VecDeque::new());
     for _ in 0..std::env::var("KILLS").map_or(12, |kills| kills.parse().unwrap()) {
         sleep(Duration::from_millis(400)).await;
-        let node = cluster.running.keys().nth(dice.below(cluster.running.len())).unwrap().clone();
+        let node = cluster.running.keys().nth(rng.below(cluster.running.len())).unwrap().clone();
         cluster.kill(&node);
         down.push_back(node);
         if down.len() > 3 {
@@ -68,8 +68,8 @@ fn multi_paxos_is_linearizable() {
             result.is_ok()
         });
         let (calls, commands) = (call.clone(), commands_and_reads());
-        let step = async move |number, dice: &mut Rng| {
-            let (request, args) = commands(dice, count.replace(count.get() + 1));
+        let step = async move |number, rng: &mut Rng| {
+            let (request, args) = commands(rng, count.replace(count.get() + 1));
             calls(number, &request, &args).await;
         };
         under_kills(&mut cluster, step).await;
@@ -96,8 +96,8 @@ fn the_log_keeps_acknowledged_records_in_order() {
             Logs::connect(&anabranch_log::load_running(&cluster.dir.path("d.toml")).unwrap()).await.unwrap();
         let (names, writers, noted, count) =
             (super::log_names(), logs.clone(), appended.clone(), Cell::new(0));
-        let step = async move |_, dice: &mut Rng| {
-            let (log, began) = (&names[dice.below(2)], Instant::now());
+        let step = async move |_, rng: &mut Rng| {
+            let (log, began) = (&names[rng.below(2)], Instant::now());
             let record = Bytes::from(count.replace(count.get() + 1).to_string());
             if let Ok(offset) = writers.append(log, 0, vec![record.clone()]).await {
                 let other = noted.borrow_mut().insert((log.clone(), offset), (record, began, Instant::now()));

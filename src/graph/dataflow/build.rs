@@ -172,17 +172,17 @@ impl Builder<'_> {
                 let to = relation.role.map_or("", |r| self.ir.role(r).name.as_str());
                 (Some(self.output(format!("{} → {to}", relation.name), relation)), EdgeKind::Now)
             }
-            Head::Reply { rel, .. } => (Some(self.answer("reply", *rel)), EdgeKind::Now),
-            Head::Refuse { rel, .. } => (Some(self.answer("refuse", *rel)), EdgeKind::Now),
-            Head::Redirect { rel, .. } => (Some(self.answer("redirect", *rel)), EdgeKind::Now),
+            Head::Reply { rel, .. } => (Some(self.response("reply", *rel)), EdgeKind::Now),
+            Head::Refuse { rel, .. } => (Some(self.response("refuse", *rel)), EdgeKind::Now),
+            Head::Redirect { rel, .. } => (Some(self.response("redirect", *rel)), EdgeKind::Now),
             Head::Nothing => (None, EdgeKind::Now),
         };
         self.edge(Some(node), to, kind);
     }
 
-    fn answer(&mut self, verb: &str, rel: RelId) -> usize {
+    fn response(&mut self, keyword: &str, rel: RelId) -> usize {
         let relation = self.ir.relation(rel);
-        self.output(format!("{verb} {}", relation.name), relation)
+        self.output(format!("{keyword} {}", relation.name), relation)
     }
 
     fn output(&mut self, title: String, relation: &Relation) -> usize {
@@ -275,32 +275,34 @@ fn wires(ir: &Protocol) -> Vec<Wire> {
         let rel = RelId(id as u32);
         let Some(role) = relation.role else { continue };
         let mentions = |rule: &&Rule| reads(&rule.body).iter().any(|(r, _)| *r == rel);
-        let taken: Vec<usize> = lines(ir.rules.iter().filter(mentions));
+        let received: Vec<usize> = lines(ir.rules.iter().filter(mentions));
         let to = Some(role.index());
         let title = signature(relation);
         match &relation.kind {
             RelationKind::Request(_) => {
-                wires.push(Wire { from: None, to, title, sent: Vec::new(), taken, client: true });
+                wires.push(Wire { from: None, to, title, sent: Vec::new(), received, client: true });
                 for sender in 0..ir.roles.len() {
-                    for (verb, wanted) in [("reply", 0), ("refuse", 1), ("redirect", 2)] {
+                    for (keyword, expected) in [("reply", 0), ("refuse", 1), ("redirect", 2)] {
                         let sends = |rule: &&Rule| {
-                            let verb = match &rule.head {
+                            let keyword = match &rule.head {
                                 Head::Reply { .. } => 0,
                                 Head::Refuse { .. } => 1,
                                 Head::Redirect { .. } => 2,
                                 _ => 3,
                             };
-                            verb == wanted && rule.head.relation() == Some(rel) && rule.role.index() == sender
+                            keyword == expected
+                                && rule.head.relation() == Some(rel)
+                                && rule.role.index() == sender
                         };
                         let sent = lines(ir.rules.iter().filter(sends));
                         if !sent.is_empty() {
-                            let title = format!("{verb} {}", relation.name);
+                            let title = format!("{keyword} {}", relation.name);
                             wires.push(Wire {
                                 from: Some(sender),
                                 to: None,
                                 title,
                                 sent,
-                                taken: Vec::new(),
+                                received: Vec::new(),
                                 client: true,
                             });
                         }
@@ -316,13 +318,13 @@ fn wires(ir: &Protocol) -> Vec<Wire> {
                     };
                     let sent = lines(ir.rules.iter().filter(sends));
                     if !sent.is_empty() {
-                        let taken = if wires.len() > first { Vec::new() } else { taken.clone() };
+                        let received = if wires.len() > first { Vec::new() } else { received.clone() };
                         wires.push(Wire {
                             from: Some(sender),
                             to,
                             title: title.clone(),
                             sent,
-                            taken,
+                            received,
                             client: false,
                         });
                     }

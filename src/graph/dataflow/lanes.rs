@@ -45,10 +45,10 @@ impl Graph {
 
     fn lines(&self, wire: &super::Wire) -> String {
         let list = |lines: &[usize]| lines.iter().map(|l| format!(":{l}")).collect::<Vec<_>>().join(" ");
-        match (wire.sent.is_empty(), wire.taken.is_empty()) {
-            (false, false) => format!("{} → {}", list(&wire.sent), list(&wire.taken)),
+        match (wire.sent.is_empty(), wire.received.is_empty()) {
+            (false, false) => format!("{} → {}", list(&wire.sent), list(&wire.received)),
             (false, true) => list(&wire.sent),
-            _ => format!("→ {}", list(&wire.taken)),
+            _ => format!("→ {}", list(&wire.received)),
         }
     }
 }

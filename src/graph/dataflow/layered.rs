@@ -32,7 +32,7 @@ pub(super) struct Link {
 
 /// A box, or a corridor's dummy node.
 #[derive(Clone, Copy, Debug)]
-struct Spot {
+struct Vertex {
     layer: usize,
     size: (f64, f64),
     y: f64,
@@ -47,19 +47,19 @@ pub(super) fn layout(sizes: &[(f64, f64)], links: &[Link]) -> Layout {
     let pairs: Vec<(usize, usize)> =
         links.iter().zip(&forward).map(|(l, f)| if *f { (l.from, l.to) } else { (l.to, l.from) }).collect();
     let layer = layers(sizes.len(), &pairs);
-    let mut spots: Vec<Spot> =
-        (0..sizes.len()).map(|i| Spot { layer: layer[i], size: sizes[i], y: 0.0 }).collect();
+    let mut vertices: Vec<Vertex> =
+        (0..sizes.len()).map(|i| Vertex { layer: layer[i], size: sizes[i], y: 0.0 }).collect();
     let mut corridors: BTreeMap<(usize, bool, usize), usize> = BTreeMap::new();
     let mut edges: Vec<(usize, usize)> = Vec::new();
     let mut routes: Vec<Vec<usize>> = Vec::new();
     for ((a, b), forward) in pairs.iter().zip(&forward) {
         let mut route = vec![*a];
         for between in layer[*a] + 1..layer[*b].max(layer[*a] + 1) {
-            let spot = *corridors.entry((*a, *forward, between)).or_insert_with(|| {
-                spots.push(Spot { layer: between, size: (0.0, CORRIDOR), y: 0.0 });
-                spots.len() - 1
+            let vertex = *corridors.entry((*a, *forward, between)).or_insert_with(|| {
+                vertices.push(Vertex { layer: between, size: (0.0, CORRIDOR), y: 0.0 });
+                vertices.len() - 1
             });
-            route.push(spot);
+            route.push(vertex);
         }
         route.push(*b);
         edges.extend(route.windows(2).map(|w| (w[0], w[1])));
@@ -69,10 +69,10 @@ pub(super) fn layout(sizes: &[(f64, f64)], links: &[Link]) -> Layout {
     edges.sort();
     edges.dedup();
 
-    let neighbours = Neighbours::new(spots.len(), &edges);
-    let mut rows = order(&spots, &neighbours, &edges);
-    heights(&mut spots, &mut rows, &neighbours);
-    place(sizes.len(), &spots, &rows, &edges, &routes, &forward)
+    let neighbours = Neighbours::new(vertices.len(), &edges);
+    let mut rows = order(&vertices, &neighbours, &edges);
+    heights(&mut vertices, &mut rows, &neighbours);
+    place(sizes.len(), &vertices, &rows, &edges, &routes, &forward)
 }
 
 /// For each link whether it keeps its direction: those that would close a cycle do not.
@@ -161,39 +161,39 @@ impl Neighbours {
 }
 
 /// The spots of each layer, sorted by the mean position of their neighbours to reduce crossings.
-fn order(spots: &[Spot], neighbours: &Neighbours, edges: &[(usize, usize)]) -> Vec<Vec<usize>> {
-    let n = spots.iter().map(|s| s.layer).max().unwrap_or(0) + 1;
+fn order(vertices: &[Vertex], neighbours: &Neighbours, edges: &[(usize, usize)]) -> Vec<Vec<usize>> {
+    let n = vertices.iter().map(|s| s.layer).max().unwrap_or(0) + 1;
     let mut rows: Vec<Vec<usize>> = vec![Vec::new(); n];
     // Start from a depth-first order, so that connected nodes begin close together.
-    let mut seen = vec![false; spots.len()];
-    for start in 0..spots.len() {
+    let mut seen = vec![false; vertices.len()];
+    for start in 0..vertices.len() {
         let mut stack = vec![start];
         while let Some(at) = stack.pop() {
             if !std::mem::replace(&mut seen[at], true) {
-                rows[spots[at].layer].push(at);
+                rows[vertices[at].layer].push(at);
                 stack.extend(neighbours.left[at].iter().chain(&neighbours.right[at]).filter(|j| !seen[**j]));
             }
         }
     }
-    let mut position = vec![0.0; spots.len()];
+    let mut position = vec![0.0; vertices.len()];
     let number = |rows: &[Vec<usize>], position: &mut [f64]| {
         for row in rows {
-            for (i, spot) in row.iter().enumerate() {
-                position[*spot] = i as f64;
+            for (i, vertex) in row.iter().enumerate() {
+                position[*vertex] = i as f64;
             }
         }
     };
     number(&rows, &mut position);
-    let mut best = (crossings(&rows, edges, spots, &position), rows.clone());
+    let mut best = (crossings(&rows, edges, vertices, &position), rows.clone());
     for round in 0..40 {
         let leftwards = round % 2 == 1;
         let sweep: Vec<usize> = if leftwards { (0..n).rev().collect() } else { (0..n).collect() };
         for layer in sweep {
             let side = if leftwards { &neighbours.right } else { &neighbours.left };
-            let mean = |spot: usize| {
-                let near = &side[spot];
+            let mean = |vertex: usize| {
+                let near = &side[vertex];
                 if near.is_empty() {
-                    position[spot]
+                    position[vertex]
                 } else {
                     near.iter().map(|j| position[*j]).sum::<f64>() / near.len() as f64
                 }
@@ -201,12 +201,12 @@ fn order(spots: &[Spot], neighbours: &Neighbours, edges: &[(usize, usize)]) -> V
             let mut keyed: Vec<(f64, usize)> = rows[layer].iter().map(|s| (mean(*s), *s)).collect();
             keyed.sort_by(|a, b| a.0.total_cmp(&b.0));
             rows[layer] = keyed.into_iter().map(|(_, s)| s).collect();
-            for (i, spot) in rows[layer].iter().enumerate() {
-                position[*spot] = i as f64;
+            for (i, vertex) in rows[layer].iter().enumerate() {
+                position[*vertex] = i as f64;
             }
         }
         transpose(&mut rows, neighbours, &mut position);
-        let count = crossings(&rows, edges, spots, &position);
+        let count = crossings(&rows, edges, vertices, &position);
         if count < best.0 {
             best = (count, rows.clone());
         }
@@ -233,10 +233,10 @@ fn transpose(rows: &mut [Vec<usize>], neighbours: &Neighbours, position: &mut [f
     }
 }
 
-fn crossings(rows: &[Vec<usize>], edges: &[(usize, usize)], spots: &[Spot], position: &[f64]) -> usize {
+fn crossings(rows: &[Vec<usize>], edges: &[(usize, usize)], vertices: &[Vertex], position: &[f64]) -> usize {
     let mut by_layer: Vec<Vec<(f64, f64)>> = vec![Vec::new(); rows.len()];
     for (a, b) in edges {
-        by_layer[spots[*a].layer].push((position[*a], position[*b]));
+        by_layer[vertices[*a].layer].push((position[*a], position[*b]));
     }
     let cross = |list: &Vec<(f64, f64)>| {
         let pairs = list.iter().enumerate().flat_map(|(i, x)| list[..i].iter().map(move |y| (x, y)));
@@ -246,12 +246,12 @@ fn crossings(rows: &[Vec<usize>], edges: &[(usize, usize)], spots: &[Spot], posi
 }
 
 /// Assigns vertical positions: each spot as near as possible to the median of its neighbours, without overlaps.
-fn heights(spots: &mut [Spot], rows: &mut [Vec<usize>], neighbours: &Neighbours) {
+fn heights(vertices: &mut [Vertex], rows: &mut [Vec<usize>], neighbours: &Neighbours) {
     for row in rows.iter() {
         let mut y = 0.0;
-        for spot in row {
-            spots[*spot].y = y;
-            y += spots[*spot].size.1 + GAP;
+        for vertex in row {
+            vertices[*vertex].y = y;
+            y += vertices[*vertex].size.1 + GAP;
         }
     }
     for round in 0..24 {
@@ -259,36 +259,36 @@ fn heights(spots: &mut [Spot], rows: &mut [Vec<usize>], neighbours: &Neighbours)
             if round % 2 == 0 { (0..rows.len()).collect() } else { (0..rows.len()).rev().collect() };
         for layer in sweep {
             let row = &rows[layer];
-            let middle = |spot: usize| {
-                let near = neighbours.left[spot].iter().chain(&neighbours.right[spot]);
-                let mut near: Vec<f64> = near.map(|j| spots[*j].y + spots[*j].size.1 / 2.0).collect();
+            let middle = |vertex: usize| {
+                let near = neighbours.left[vertex].iter().chain(&neighbours.right[vertex]);
+                let mut near: Vec<f64> = near.map(|j| vertices[*j].y + vertices[*j].size.1 / 2.0).collect();
                 near.sort_by(f64::total_cmp);
-                let own = spots[spot].y;
-                let height = spots[spot].size.1 / 2.0;
+                let own = vertices[vertex].y;
+                let height = vertices[vertex].size.1 / 2.0;
                 if near.is_empty() {
                     own
                 } else {
                     (near[(near.len() - 1) / 2] + near[near.len() / 2]) / 2.0 - height
                 }
             };
-            let wanted: Vec<f64> = row.iter().map(|s| middle(*s)).collect();
-            let sizes: Vec<f64> = row.iter().map(|s| spots[*s].size.1 + GAP).collect();
-            for (spot, y) in row.iter().zip(spread(&wanted, &sizes)) {
-                spots[*spot].y = y;
+            let targets: Vec<f64> = row.iter().map(|s| middle(*s)).collect();
+            let sizes: Vec<f64> = row.iter().map(|s| vertices[*s].size.1 + GAP).collect();
+            for (vertex, y) in row.iter().zip(spread(&targets, &sizes)) {
+                vertices[*vertex].y = y;
             }
         }
     }
 }
 
-/// Places items of the given sizes in order, minimising the squared distances from `wanted`. Adjacent items that touch
+/// Places items of the given sizes in order, minimising the squared distances from `targets`. Adjacent items that touch
 /// are pooled at their mean.
-fn spread(wanted: &[f64], sizes: &[f64]) -> Vec<f64> {
+fn spread(targets: &[f64], sizes: &[f64]) -> Vec<f64> {
     let mut offset = 0.0;
     let mut pools: Vec<(f64, usize)> = Vec::new();
     let mut offsets = Vec::new();
-    for (want, size) in wanted.iter().zip(sizes) {
+    for (target, size) in targets.iter().zip(sizes) {
         offsets.push(offset);
-        pools.push((want - offset, 1));
+        pools.push((target - offset, 1));
         offset += size;
         while pools.len() > 1 {
             let (b, m) = pools[pools.len() - 1];
@@ -306,39 +306,39 @@ fn spread(wanted: &[f64], sizes: &[f64]) -> Vec<f64> {
 
 fn place(
     boxes: usize,
-    spots: &[Spot],
+    vertices: &[Vertex],
     rows: &[Vec<usize>],
     edges: &[(usize, usize)],
     routes: &[Vec<usize>],
     forward: &[bool],
 ) -> Layout {
-    let top = spots.iter().map(|s| s.y).fold(f64::INFINITY, f64::min);
+    let top = vertices.iter().map(|s| s.y).fold(f64::INFINITY, f64::min);
     let mut left = Vec::new();
     let mut width = Vec::new();
     let mut x = 0.0;
     for (layer, row) in rows.iter().enumerate() {
-        let wide = row.iter().map(|s| spots[*s].size.0).fold(0.0, f64::max);
+        let wide = row.iter().map(|s| vertices[*s].size.0).fold(0.0, f64::max);
         left.push(x);
         width.push(wide);
         // Steep edges need room to bend.
-        let steep = edges.iter().filter(|(a, _)| spots[*a].layer == layer);
-        let climb = steep.map(|(a, b)| (spots[*a].y - spots[*b].y).abs()).fold(0.0, f64::max);
+        let steep = edges.iter().filter(|(a, _)| vertices[*a].layer == layer);
+        let climb = steep.map(|(a, b)| (vertices[*a].y - vertices[*b].y).abs()).fold(0.0, f64::max);
         x += wide + 26.0 + (climb / 9.0).min(44.0);
     }
-    let size = |spot: &Spot| spot.y - top + spot.size.1;
+    let size = |vertex: &Vertex| vertex.y - top + vertex.size.1;
     let corner = |i: usize| {
-        let spot = &spots[i];
-        (left[spot.layer] + (width[spot.layer] - spot.size.0) / 2.0, spot.y - top)
+        let vertex = &vertices[i];
+        (left[vertex.layer] + (width[vertex.layer] - vertex.size.0) / 2.0, vertex.y - top)
     };
     let at: Vec<(f64, f64)> = (0..boxes).map(corner).collect();
     let mut paths = Vec::new();
     for (route, forward) in routes.iter().zip(forward) {
         let (first, last) = (route[0], route[route.len() - 1]);
-        let middle = |i: usize| spots[i].y - top + spots[i].size.1 / 2.0;
-        let mut path = vec![(at[first].0 + spots[first].size.0, middle(first))];
-        for spot in &route[1..route.len() - 1] {
-            let layer = spots[*spot].layer;
-            path.extend([(left[layer], middle(*spot)), (left[layer] + width[layer], middle(*spot))]);
+        let middle = |i: usize| vertices[i].y - top + vertices[i].size.1 / 2.0;
+        let mut path = vec![(at[first].0 + vertices[first].size.0, middle(first))];
+        for vertex in &route[1..route.len() - 1] {
+            let layer = vertices[*vertex].layer;
+            path.extend([(left[layer], middle(*vertex)), (left[layer] + width[layer], middle(*vertex))]);
         }
         path.push((at[last].0, middle(last)));
         if !forward {
@@ -347,7 +347,7 @@ fn place(
         paths.push(path);
     }
     let right = left.last().zip(width.last()).map_or(0.0, |(x, w)| x + w);
-    Layout { at, paths, size: (right, spots.iter().map(size).fold(0.0, f64::max)) }
+    Layout { at, paths, size: (right, vertices.iter().map(size).fold(0.0, f64::max)) }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::layered::{Layout, Link, layout};
 use super::{Cluster, Edge, EdgeKind, Graph, Node, NodeKind};
+use anabranch::core::escape_xml;
 use std::fmt::Write;
 
 /// Height of a node.
@@ -30,7 +31,7 @@ path { fill: none; stroke: #57606a; stroke-width: 1.1; marker-end: url(#arrow) }
 ";
 
 /// A cluster after layout.
-struct Laid {
+struct PlacedCluster {
     boxes: Vec<(f64, f64)>,
     layout: Layout,
     size: (f64, f64),
@@ -53,14 +54,13 @@ pub(super) fn text_width(text: &str, size: f64) -> f64 {
     text.chars().map(width).sum::<f64>() * size
 }
 
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
-
 impl Canvas {
     pub fn text(&mut self, x: f64, y: f64, text: &str, class: &str) {
-        let _ =
-            writeln!(self.out, "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\">{}</text>", escape(text));
+        let _ = writeln!(
+            self.out,
+            "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\">{}</text>",
+            escape_xml(text)
+        );
     }
     /// Draws text with a white outline, so that it is legible over lines. Returns its width.
     pub fn halo(&mut self, x: f64, y: f64, text: &str, class: &str) -> f64 {
@@ -82,7 +82,7 @@ impl Canvas {
             let _ = writeln!(
                 self.out,
                 "<path d=\"{d}\" class=\"{class}\"><title>{}</title></path>",
-                escape(title)
+                escape_xml(title)
             );
         }
     }
@@ -110,17 +110,18 @@ impl Graph {
         y += h.max(legend.1) + 20.0;
         // Place roles side by side, up to the width of the widest. Parts follow the role that they were split from.
         let order: Vec<usize> = self.families().into_iter().flatten().collect();
-        let laid: Vec<(Laid, usize)> = order.iter().map(|&c| (self.lay(&self.roles[c]), c)).collect();
-        width = laid.iter().map(|(l, _)| l.size.0).fold(width, f64::max);
+        let placed: Vec<(PlacedCluster, usize)> =
+            order.iter().map(|&c| (self.lay_out(&self.roles[c]), c)).collect();
+        width = placed.iter().map(|(l, _)| l.size.0).fold(width, f64::max);
         let (mut x, mut row) = (0.0_f64, 0.0_f64);
-        for (laid, role) in &laid {
-            if x > 0.0 && x + laid.size.0 > width {
+        for (placed, role) in &placed {
+            if x > 0.0 && x + placed.size.0 > width {
                 y += row + GAP;
                 (x, row) = (0.0, 0.0);
             }
-            self.cluster(&mut canvas, *role, laid, (MARGIN + x, y));
-            x += laid.size.0 + GAP;
-            row = row.max(laid.size.1);
+            self.cluster(&mut canvas, *role, placed, (MARGIN + x, y));
+            x += placed.size.0 + GAP;
+            row = row.max(placed.size.1);
         }
         y += row + GAP;
         let (width, height) = (width + 2.0 * MARGIN, y + 6.0);
@@ -157,17 +158,17 @@ impl Graph {
         (text + 16.0, HEIGHT)
     }
 
-    fn lay(&self, cluster: &Cluster) -> Laid {
+    fn lay_out(&self, cluster: &Cluster) -> PlacedCluster {
         let boxes: Vec<(f64, f64)> = cluster.nodes.iter().map(|n| self.size(n)).collect();
         let links: Vec<Link> = cluster.edges.iter().map(link).collect();
         let layout = layout(&boxes, &links);
         let size = (layout.size.0 + 32.0, layout.size.1 + 52.0);
-        Laid { boxes, layout, size }
+        PlacedCluster { boxes, layout, size }
     }
 
-    fn cluster(&self, canvas: &mut Canvas, role: usize, laid: &Laid, (x, y): (f64, f64)) {
+    fn cluster(&self, canvas: &mut Canvas, role: usize, placed: &PlacedCluster, (x, y): (f64, f64)) {
         let cluster = &self.roles[role];
-        let Laid { boxes, layout, size } = laid;
+        let PlacedCluster { boxes, layout, size } = placed;
         canvas.rect((x, y), *size, 8.0, "cluster");
         canvas.text(x + 14.0, y + 22.0, &self.role_title(role), "role");
         let shift = |p: (f64, f64)| (p.0 + x + 16.0, p.1 + y + 36.0);
@@ -194,7 +195,7 @@ impl Graph {
         let _ = writeln!(
             canvas.out,
             "<g><title>{}</title>",
-            escape(&format!("{}\n{}", self.title(node), node.full))
+            escape_xml(&format!("{}\n{}", self.title(node), node.full))
         );
         let (x, y, w, h) = (at.0, at.1, size.0, size.1);
         match node.kind {

@@ -34,7 +34,7 @@ fn wires_name_sender_and_receiver() {
     let g = two_pc();
     let vote = g.wires.iter().find(|w| w.title.starts_with("vote")).unwrap();
     assert_eq!((vote.from, vote.to), (Some(1), Some(0)));
-    assert!(!vote.sent.is_empty() && vote.taken.len() == 2, "{vote:?}");
+    assert!(!vote.sent.is_empty() && vote.received.len() == 2, "{vote:?}");
     assert!(g.wires.iter().any(|w| w.from.is_none() && w.client));
     assert!(g.wires.iter().any(|w| w.title == "reply commit" && w.to.is_none()));
 }

@@ -108,9 +108,9 @@ impl Containers<'_> {
         Ok(listed.lines().filter_map(container).collect())
     }
 
-    fn for_all(&self, verb: &str) -> Result<()> {
+    fn for_all(&self, subcommand: &str) -> Result<()> {
         let all = self.list()?;
-        let words = Vec::from_iter([verb].into_iter().chain(all.iter().map(|(id, _)| &**id)));
+        let words = Vec::from_iter([subcommand].into_iter().chain(all.iter().map(|(id, _)| &**id)));
         if all.is_empty() { Ok(()) } else { docker(&words).map(drop) }
     }
 }

@@ -82,7 +82,7 @@ impl<'a> Remote<'a> {
     pub fn new(site: &'a Site<'a>, host: Host) -> Remote<'a> {
         let name = site.installation.name.as_ref().unwrap_or(&site.deployment.name);
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
-        let outdated = site.instances.iter().filter(|instance| !host.share(instance).is_empty()).collect();
+        let outdated = site.instances.iter().filter(|instance| !host.nodes_of(instance).is_empty()).collect();
         let sockets = PathBuf::from(format!("/tmp/anabranch-ssh-{:x}", RandomState::new().hash_one(0)));
         Remote {
             site,
@@ -116,9 +116,9 @@ impl<'a> Remote<'a> {
         child.stdin.as_mut().expect("it is piped").write_all(script.as_bytes()).with_context(failed)?;
         let mut lines =
             BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(|line| line.ok());
-        let said = lines.find(|line| ["locked", "busy"].contains(&&**line));
+        let output = lines.find(|line| ["locked", "busy"].contains(&&**line));
         self.lock = Some(child);
-        let why = match said.as_deref() {
+        let why = match output.as_deref() {
             Some("locked") => return Ok(()),
             Some(_) => "another `deploy` or `rescale` is using it\n  help: wait until that has finished",
             None => "see above",
@@ -128,8 +128,8 @@ impl<'a> Remote<'a> {
 
     /// Fails if the uploaded program would not start on the data.
     pub fn check_data(&self) -> Result<()> {
-        let said = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
-        match said.lines().any(|line| line == "failed") {
+        let output = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
+        match output.lines().any(|line| line == "failed") {
             true => Err(anyhow!(
                 "the new version would not start on {}, so no node was stopped; see above",
                 self.host.name
@@ -162,9 +162,9 @@ impl<'a> Remote<'a> {
             )
         };
         put("program", Input::File(&self.site.program))?;
-        let said = self
+        let output = self
             .script("chmod 700 program.new\n./program.new --version || { rm program.new; echo failed; }")?;
-        if said.lines().any(|line| line == "failed") {
+        if output.lines().any(|line| line == "failed") {
             bail!(
                 "the program does not run on {}, so no node was stopped; see above\n  \
                  help: build it for that host's processor and C library",
@@ -183,7 +183,7 @@ impl<'a> Remote<'a> {
             own.secrets.iter().try_for_each(|(name, path)| put(name, Input::File(path)).map(drop))?;
         }
         // On a new host, the uploaded deployment file cannot be read without the settings of the log service.
-        let said = self.script(&format!(
+        let output = self.script(&format!(
             r#"{REFUSE_SINGLE_SUPERVISOR}
             {then}
             for new in storage.toml.new {STORAGE_TLS}/*.new keys/*.new; do
@@ -195,9 +195,10 @@ impl<'a> Remote<'a> {
                 if running "$file"; then echo "stamp=$(cat "stamp${{file#pid}}" 2>/dev/null)"; fi
             done"#,
         ))?;
-        self.is_used = said.lines().any(|line| line == "used");
-        self.had_gateway = said.lines().any(|line| line == "gateway");
-        self.stamps = said.lines().filter_map(|line| line.strip_prefix("stamp=")).map(String::from).collect();
+        self.is_used = output.lines().any(|line| line == "used");
+        self.had_gateway = output.lines().any(|line| line == "gateway");
+        self.stamps =
+            output.lines().filter_map(|line| line.strip_prefix("stamp=")).map(String::from).collect();
         Ok(())
     }
 
@@ -228,7 +229,8 @@ impl<'a> Remote<'a> {
     pub fn start(&self, instances: &[&Instance]) -> Result<()> {
         let mut script = INSTALL.to_string();
         for instance in instances {
-            let (name, nodes) = (&instance.name, self.site.node_names(&self.host.share(instance)).join(" "));
+            let (name, nodes) =
+                (&instance.name, self.site.node_names(&self.host.nodes_of(instance)).join(" "));
             script += &format!(
                 "\nif ! running pid.{name}; then\necho {} >stamp.{name}\nnohup ./program deploy deployment.toml {nodes} </dev/null >>log 2>&1 &\necho $! >pid.{name}\nfi",
                 update::stamp(self.site)

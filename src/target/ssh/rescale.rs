@@ -146,7 +146,7 @@ impl Service for Supervisors<'_> {
 
     fn start_new(&self) -> std::result::Result<(), SupervisorError> {
         self.each(|remote| {
-            let is_here = |instance: &&Instance| !remote.host.share(instance).is_empty();
+            let is_here = |instance: &&Instance| !remote.host.nodes_of(instance).is_empty();
             remote.start(&Vec::from_iter(self.site.instances.iter().filter(is_here)))
         })?;
         self.wait()?;
