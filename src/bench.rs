@@ -144,7 +144,6 @@ fn show(args: &Bench, text: &str, all: &Value) -> Result {
 /// Starts a deployment or attaches to it, and loads its keys.
 fn start(
     args: &Bench,
-
     file: Option<&WorkloadFile>,
     protocol: &'static dyn Protocol,
     deployment: Deployment,
@@ -163,7 +162,7 @@ fn start(
         Some(file) => file.workload(protocol, &deployment.layout()),
         None => Workload::new(protocol, &deployment.layout(), &mix, &shape),
     };
-    let workload = workload.with_context(|| format!("{}", protocol.name())).or_usage()?;
+    let workload = workload.with_context(|| protocol.name()).or_usage()?;
     let sizes: Vec<String> = deployment
         .roles
         .iter()

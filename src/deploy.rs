@@ -25,7 +25,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// How long nodes may take to drain.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Options that start this program as a node, with the subcommand `subcommand`, which must know the protocol.
+/// Options that start this program as a node, with `subcommand`, which must know the protocol.
 pub(crate) fn this_program(subcommand: &str, log: Format) -> Result<LaunchOptions> {
     let log = if log == Format::Json { "json" } else { "text" };
     LaunchOptions::this_program(&[subcommand, "--launched", "--log", log])
@@ -153,7 +153,6 @@ pub(crate) struct Stop {
 impl Stop {
     pub fn new(runtime: &tokio::runtime::Handle) -> Result<Stop> {
         let _inside = runtime.enter();
-
         Ok(Stop { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
     async fn within(&mut self, time: Duration) -> bool {

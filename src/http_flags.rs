@@ -3,7 +3,6 @@
 use crate::args::HttpAccess;
 use crate::exit::{OrUsage, Result, usage};
 use anabranch_http::{Access, Token};
-use anyhow::anyhow;
 use std::net::SocketAddr;
 use std::path::Path;
 

@@ -112,7 +112,7 @@ pub fn run(args: &Kv) -> Result {
         }
         return Ok(Exit::Ok);
     };
-    let _held = lock_directory(dir)?;
+    let _lock = lock_directory(dir)?;
     let args = &check_options(dir, args)?;
     let mut groups = deployments(args);
     // Keep the new ports bound until all are chosen, so that no port is chosen twice.
@@ -174,7 +174,7 @@ fn check_shard_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     )))
 }
 
-/// The names of all shards of a store, if `name` has the form `shop-0-backup-3`.
+/// The names of all shards of a store, if `name` has the form `shop-0-of-3`.
 fn all_groups(name: &str) -> Option<Vec<String>> {
     let (first, all) = name.rsplit_once("-of-")?;
     let (store, place) = first.rsplit_once('-')?;

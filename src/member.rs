@@ -93,12 +93,12 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         steps.push((one, change, outcome(&survey, one, change)));
     }
     check_one_network(&deployment, &steps)?;
-    let (requested, mut has_no_voters, mut note) = (change_of(node)?, false, "");
+    let (requested, mut is_untracked, mut note) = (change_of(node)?, false, "");
     let mut members = None;
     if requested == Change::Remove {
         members = set_voting(protocol, &deployment, node, false)?;
-        has_no_voters = members.is_none();
-        if !has_no_voters {
+        is_untracked = members.is_none();
+        if !is_untracked {
             note = "\n  \
                 note: the node is no longer a voting member: run this command again to finish, or `member add` \
                 to restore its vote";
@@ -140,7 +140,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         }
     }
     if matches!(member.format, Format::Text) {
-        if has_no_voters {
+        if is_untracked {
             println!(
                 "the protocol treats the removed node as down: anything that needs all nodes of its role fails \
                  or waits until `member add` fills the member slot"
@@ -189,8 +189,8 @@ fn admit(
     let until = Instant::now() + TIMEOUT;
     loop {
         let survey = Survey::take(protocol, deployment);
-        let has_voters = membership(protocol, role).is_some();
-        let Some(stopped) = instance.iter().find(|one| has_voters && !survey.runs(**one)) else {
+        let tracks_voters = membership(protocol, role).is_some();
+        let Some(stopped) = instance.iter().find(|one| tracks_voters && !survey.runs(**one)) else {
             return set_voting(protocol, deployment, node, true).map(|_| survey);
         };
         if Instant::now() >= until {

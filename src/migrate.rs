@@ -33,7 +33,7 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
 
     let mut prepared = Vec::new();
     for (position, mut disk) in locked {
-        let found = format2::read(&mut disk).with_context(|| deployment.seat_name(position))?;
+        let found = format2::read(&mut disk).with_context(|| deployment.node_name(position))?;
         let converted = match found {
             Found::Empty => return Err(no_data(&deployment, position)),
             Found::Current => None,
@@ -43,10 +43,10 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
     }
 
     for (position, disk, converted) in &mut prepared {
-        let node = deployment.seat_name(*position);
+        let node = deployment.node_name(*position);
         let Some(contents) = converted else {
             // An interrupted run may have left its last rename unsynced.
-            disk.sync_dir().with_context(|| deployment.seat_name(*position))?;
+            disk.sync_dir().with_context(|| deployment.node_name(*position))?;
             print_line(&format!("{node}: already has the current format"));
             continue;
         };
@@ -68,7 +68,7 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
 }
 
 fn failure(deployment: &Deployment, position: NodePosition, message: impl Display) -> anyhow::Error {
-    anyhow!("{}: {message}", deployment.seat_name(position))
+    anyhow!("{}: {message}", deployment.node_name(position))
 }
 
 fn no_data(deployment: &Deployment, position: NodePosition) -> anyhow::Error {
@@ -126,10 +126,10 @@ fn prepare(
         None => user_relations(args, protocol, deployment, owner)?,
     };
     let role = protocol.roles()[usize::from(position.role)];
-    let new = convert::convert(role, &relations, old).with_context(|| deployment.seat_name(position))?;
+    let new = convert::convert(role, &relations, old).with_context(|| deployment.node_name(position))?;
     let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), position) };
     convert::replay(protocol.node(setup).as_mut(), &new).with_context(|| {
-        format!("{}: this program cannot recover from the converted data", deployment.seat_name(position))
+        format!("{}: this program cannot recover from the converted data", deployment.node_name(position))
     })?;
     Ok(new)
 }

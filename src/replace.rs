@@ -29,7 +29,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         let mut positions = group.clone().filter_map(|node| deployment.layout().position(node));
         let durable_node = positions
             .find(|position| has_disk(protocol, &deployment, *position).is_ok())
-            .map(|position| deployment.seat_name(position));
+            .map(|position| deployment.node_name(position));
         let help = durable_node.map(|name| {
             format!("\n  help: to restart the whole instance with empty state, replace {name}, which has durable state")
         });
@@ -75,9 +75,9 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     }
     let (here, elsewhere) = durable_members(protocol, &deployment, position);
     let elsewhere: Vec<String> =
-        elsewhere.into_iter().map(|position| deployment.seat_name(position)).collect();
+        elsewhere.into_iter().map(|position| deployment.node_name(position)).collect();
     let intact = here.into_iter().filter(|other| *other != position && has_state(&deployment, *other));
-    let intact = Vec::from_iter(intact.map(|other| deployment.seat_name(other)).chain(elsewhere.clone()));
+    let intact = Vec::from_iter(intact.map(|other| deployment.node_name(other)).chain(elsewhere.clone()));
     if !args.force && !intact.is_empty() {
         bail!(
             "{name} was not replaced, because these members of its group would lose their intact data with it: {}\n  \
@@ -86,7 +86,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
             intact.join(", ")
         );
     }
-    let kept = replace(protocol, &deployment, position).with_context(|| format!("{name}"))?;
+    let kept = replace(protocol, &deployment, position).with_context(|| name.clone())?;
     let together = replaced_together(protocol, &deployment, index);
     let (with, others): (Vec<_>, Vec<_>) =
         group.filter(|other| *other != index).partition(|other| together.contains(other));

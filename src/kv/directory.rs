@@ -149,7 +149,7 @@ pub(super) fn write_deployment_file(
     write_if_changed(&group.data_dir, &file, new.to_string() + empty_params).with_context(shown)
 }
 
-/// Replaces `file` atomically, and first creates its directory `directory` if necessary.
+/// Replaces `file` atomically, and first creates `directory` if necessary.
 pub(super) fn write_if_changed(directory: &Path, file: &Path, text: String) -> io::Result<()> {
     // A full disk must not keep the store from starting.
     if std::fs::read_to_string(file).is_ok_and(|old| old == text) {

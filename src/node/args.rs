@@ -22,5 +22,6 @@ pub struct Node {
     pub log: Format,
     /// Read commands from the supervisor on standard input
     #[arg(long, hide = true, conflicts_with_all = ["deployment", "node"])]
+    #[allow(dead_code, reason = "the absence of the other arguments implies it")]
     pub launched: bool,
 }

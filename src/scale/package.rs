@@ -74,7 +74,7 @@ impl Package {
             .cloned();
         let workspace = path(&all["workspace_root"]);
         let root = workspace.join("Cargo.toml");
-        let root_manifest = source::read_normalized(&root)?.parse();
+        let root_manifest = source::read_normalized(&root)?.parse::<Table>();
         let others = list(&all["packages"]).filter(|package| package["name"] != metadata["name"]);
         let package = Package {
             name: text(&metadata["name"]),

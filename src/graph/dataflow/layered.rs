@@ -160,7 +160,7 @@ impl Neighbours {
     }
 }
 
-/// The spots of each layer, sorted by the mean position of their neighbours to reduce crossings.
+/// The vertices of each layer, sorted by the mean position of their neighbours to reduce crossings.
 fn order(vertices: &[Vertex], neighbours: &Neighbours, edges: &[(usize, usize)]) -> Vec<Vec<usize>> {
     let n = vertices.iter().map(|s| s.layer).max().unwrap_or(0) + 1;
     let mut rows: Vec<Vec<usize>> = vec![Vec::new(); n];
@@ -245,7 +245,7 @@ fn crossings(rows: &[Vec<usize>], edges: &[(usize, usize)], vertices: &[Vertex],
     by_layer.iter().map(cross).sum()
 }
 
-/// Assigns vertical positions: each spot as near as possible to the median of its neighbours, without overlaps.
+/// Assigns vertical positions: each vertex as near as possible to the median of its neighbours, without overlaps.
 fn heights(vertices: &mut [Vertex], rows: &mut [Vec<usize>], neighbours: &Neighbours) {
     for row in rows.iter() {
         let mut y = 0.0;
