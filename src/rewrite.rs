@@ -111,7 +111,8 @@ fn write(args: &Rewrite, original: &Original, derivation: &Derivation, plan: &Pl
         )));
     }
     put(&rules, original.scaled_file(derivation, checked, out))?;
-    put(&deployment, deployment::scaled(original.deployment.as_ref(), derivation, plan, out))?;
+    let file = deployment::scaled(original.deployment.as_ref(), derivation, plan, out);
+    put(&deployment, deployment::text(&file, &derivation.protocol))?;
     println!(
         "wrote {}\n  to use it in `src/`, add `pub mod {name};`, and add `CRATE::{name}::{name}::protocol()` to `main!`\n  Rust clients must use that module too",
         rules.display()

@@ -70,7 +70,7 @@ impl OriginalDeployment {
     }
 
     /// Adapts the settings to a scaled protocol, for a file in the directory `out`.
-    pub fn carry_over(&self, derivation: &Derivation, plan: &Plan, out: &Path) -> DeploymentFile {
+    fn carry_over(&self, derivation: &Derivation, plan: &Plan, out: &Path) -> DeploymentFile {
         let (old, mut new, scaled) = (&self.file, self.file.clone(), &derivation.protocol);
         // The scaled nodes would reject the original's data, so use other locations. In log storage, the deployment's
         // name determines the location.
@@ -100,9 +100,7 @@ impl OriginalDeployment {
         new.retain(&["roles"], |name| scaled.roles.iter().any(|role| role.name == name));
         set_sizes(&mut new, derivation, plan);
         self.place_nodes(&mut new, derivation, plan);
-        let mut new = new.canonical();
-        new.set_heading(emit::deployment(derivation, plan).split_inclusive('\n').next().unwrap_or_default());
-        new
+        new.canonical()
     }
 
     /// Gives parts the durability of their role. New nodes get free ports on the host of their instance, until the user
@@ -143,29 +141,45 @@ impl OriginalDeployment {
 }
 
 /// Sets the plan's numbers of instances and partitions.
-pub fn set_sizes(file: &mut DeploymentFile, derivation: &Derivation, plan: &Plan) {
-    let (scaled, instances) = (&derivation.protocol, emit::instances(derivation, plan));
-    for role in &scaled.roles {
-        if role.part_of.is_none() {
-            file.set(&["roles", &role.name, "instances"], i64::from(instances[&role.name]));
-        }
-        if role.partitioned {
-            file.set(&["roles", &role.name, "partitions"], i64::from(emit::partitions(scaled, plan, role)));
+fn set_sizes(file: &mut DeploymentFile, derivation: &Derivation, plan: &Plan) {
+    for (role, size) in emit::sizes(derivation, plan) {
+        for (key, number) in [("instances", size.instances), ("partitions", size.partitions)] {
+            number.into_iter().for_each(|number| file.set(&["roles", role, key], i64::from(number)));
         }
     }
 }
 
-/// The text of the deployment file that is written to the directory `out`.
+/// The deployment file that is written to the directory `out`.
 pub fn scaled(
     original: Option<&OriginalDeployment>,
     derivation: &Derivation,
     plan: &Plan,
     out: &Path,
-) -> String {
-    match original {
-        Some(original) => original.carry_over(derivation, plan, out).to_string(),
-        None => emit::deployment(derivation, plan),
-    }
+) -> DeploymentFile {
+    let name = &derivation.protocol.name;
+    let mut file = match original {
+        Some(original) => original.carry_over(derivation, plan, out),
+        None => {
+            let mut file = DeploymentFile::new(&out.join(format!("{name}.toml")), name);
+            file.set(&["durability"], "group-commit");
+            // Nodes refuse the original protocol's data directories.
+            file.set(&["data_dir"], format!("data-{name}"));
+            set_sizes(&mut file, derivation, plan);
+            file
+        }
+    };
+    file.set_heading(&format!("# Written by `anabranch rewrite` from the plan of `{name}`.\n"));
+    file
+}
+
+/// The text of a result of [`scaled`]. If it sets no params, comments name those that the user must set.
+pub fn text(file: &DeploymentFile, scaled: &Protocol) -> String {
+    let required =
+        scaled.params.iter().filter(|param| param.default.is_none() && file.get(&["params"]).is_none());
+    let comments = String::from_iter(
+        required.map(|param| format!("# {} = ...    ({}; it has no default)\n", param.name, param.ty.0)),
+    );
+    if comments.is_empty() { file.to_string() } else { format!("{file}\n[params]\n{comments}") }
 }
 
 /// The manual steps that remain after a deployment file was carried over.

@@ -155,15 +155,8 @@ impl Bench<'_> {
 
     /// A plan's deployment on this machine, with the workload's durability.
     fn local(&self, derivation: &Derivation, plan: &Plan) -> DeploymentFile {
-        let mut file = match &self.original.deployment {
-            Some(original) => original.carry_over(derivation, plan, Path::new(".")),
-            None => {
-                let mut file = DeploymentFile::new(Path::new("deployment.toml"), &derivation.protocol.name);
-                file.set(&["durability"], "group-commit");
-                deployment::set_sizes(&mut file, derivation, plan);
-                file
-            }
-        };
+        let mut file =
+            deployment::scaled(self.original.deployment.as_ref(), derivation, plan, Path::new("."));
         file.retain(&[], |key| !NOT_LOCAL.contains(&key));
         if let Some(durability) = self.workload.durability() {
             file.set(&["durability"], durability);

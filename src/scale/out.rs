@@ -192,15 +192,12 @@ impl Out {
     /// A workload may raise the durability of the deployment, but not lower it.
     fn deployment(&self, bench: &Bench<'_>, chosen: &Chosen) -> String {
         let (derivation, plan) = (&chosen.derivation, &chosen.found.plan);
-        let Some(original) = &bench.original.deployment else {
-            return plan::emit::deployment(derivation, plan);
-        };
-        let mut file = original.carry_over(derivation, plan, &self.0);
+        let mut file = deployment::scaled(bench.original.deployment.as_ref(), derivation, plan, &self.0);
         if let Some(requested) = bench.workload.durability().filter(|_| durability(&file) == DURABILITIES[0])
         {
             file.set(&["durability"], requested);
         }
-        file.to_string()
+        deployment::text(&file, &derivation.protocol)
     }
 }
 
