@@ -3,7 +3,7 @@
 
 use crate::args::{Explain, Format};
 use crate::check::{diagnostic_json, render_diagnostic};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage};
 use crate::source;
 use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::cohash::find_keys;
@@ -23,7 +23,7 @@ pub fn run(args: &Explain) -> Result {
         roles.into_iter().map(|role| outlook_by(&p, role, args.key.as_deref())).collect();
     if let Some(key) = &args.key {
         let unknown =
-            |way: &RewriteOption| way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
+            |option: &RewriteOption| option.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
         if roles.iter().all(|role| role.ways.iter().any(unknown)) {
             let of =
                 |role: &Outlook| p.roles.iter().position(|r| r.name == role.role).map(|n| RoleId(n as u32));
@@ -31,7 +31,7 @@ pub fn run(args: &Explain) -> Result {
             let keys: Vec<String> = keys.flat_map(|c| [c.key].into_iter().chain(c.also)).collect();
             let help =
                 if keys.is_empty() { String::new() } else { format!("\n  help: try {}", keys.join(", ")) };
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "`{key}` is not a column that can serve as a partition key here{help}"
             )));
         }
@@ -52,7 +52,7 @@ pub fn run(args: &Explain) -> Result {
                 if roles
                     .iter()
                     .flat_map(|role| &role.ways)
-                    .any(|way| way.verdict.as_ref().is_ok_and(auto::accepts) && way.relieves())
+                    .any(|option| option.verdict.as_ref().is_ok_and(auto::accepts) && option.relieves())
                 {
                     println!("To apply the rewrites: anabranch rewrite {file} --auto --out DIR");
                 }
@@ -65,10 +65,7 @@ pub fn run(args: &Explain) -> Result {
                 .map(|a| json!({ "title": a.title, "how": a.how, "caution": a.caution, "step": a.step }));
             let document =
                 json!({ "protocol": p.name, "roles": all, "alternatives": Vec::from_iter(others) });
-            println!(
-                "{}",
-                serde_json::to_string_pretty(&document).map_err(|e| CommandError::failure(e.to_string()))?
-            );
+            println!("{}", serde_json::to_string_pretty(&document)?);
         }
     }
     Ok(Exit::Ok)
@@ -84,7 +81,7 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
             let names: Vec<&str> = p.roles.iter().map(|r| r.name.as_str()).collect();
             let message =
                 format!("`{}` has no role `{name}`\n  help: the roles are {}", p.name, names.join(", "));
-            Err(CommandError::usage(message))
+            Err(usage(message))
         }
     }
 }
@@ -93,7 +90,7 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
 /// remaining obstacle once if `all` is set or no rewrite applies.
 fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
     println!("\n== {}", role.role);
-    let tell = |obstacle: &Obstacle| {
+    let print = |obstacle: &Obstacle| {
         println!("\nno   {}", obstacle.refusal.item);
         let report = render_diagnostic(file, text, &obstacle.refusal.diagnostic, false);
         report.lines().for_each(|line| println!("     {line}"));
@@ -104,13 +101,13 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
         println!("     prevents");
         obstacle.prevents(role, usize::MAX).iter().for_each(|what| println!("       {what}"));
     };
-    role.obstacles.iter().filter(|o| o.whole).for_each(tell);
-    for way in &role.ways {
-        let Ok(justification) = &way.verdict else { continue };
+    role.obstacles.iter().filter(|o| o.whole).for_each(print);
+    for option in &role.ways {
+        let Ok(justification) = &option.verdict else { continue };
         let trust =
             if auto::accepts(justification) { "" } else { ", but only if the assumptions below hold" };
-        println!("\nyes  {}{trust}", way.title);
-        if let Some(gain) = way.gain {
+        println!("\nyes  {}{trust}", option.title);
+        if let Some(gain) = option.gain {
             println!("     {:<12} {gain}", "moves");
         }
         for evidence in &justification.established {
@@ -120,28 +117,28 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
             println!("     {:<12} {assumption}", "assumes");
         }
         println!();
-        way.step().lines().for_each(|line| println!("     {line}"));
+        option.step().lines().for_each(|line| println!("     {line}"));
     }
-    if role.ways.iter().any(|way| way.verdict.is_ok() && way.title.contains('#')) {
+    if role.ways.iter().any(|option| option.verdict.is_ok() && option.title.contains('#')) {
         println!("\n`name#0` is the first rule with the head `name`, `name#1` the second.");
     }
     let others: Vec<&Obstacle> = role.obstacles.iter().filter(|o| !o.whole).collect();
-    if all || role.ways.iter().all(|way| way.verdict.is_err()) {
-        others.into_iter().for_each(tell);
+    if all || role.ways.iter().all(|option| option.verdict.is_err()) {
+        others.into_iter().for_each(print);
     } else if !others.is_empty() {
         println!("\nOther keys and splits are refused; `--details` gives the reasons.");
     }
 }
 
 fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
-    let way = |way: &RewriteOption| match &way.verdict {
+    let option = |option: &RewriteOption| match &option.verdict {
         Ok(justification) => json!({
-            "rewrite": way.rewrite.name(),
-            "title": way.title,
+            "rewrite": option.rewrite.name(),
+            "title": option.title,
             "applies": true,
-            "relieves": way.relieves(),
-            "gain": way.gain.map(gain),
-            "step": way.step(),
+            "relieves": option.relieves(),
+            "gain": option.gain.map(gain),
+            "step": option.step(),
             "established": justification.established.iter().map(|e| json!({
                 "item": e.item.to_string(),
                 "because": e.because,
@@ -153,11 +150,11 @@ fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
             "assumptions": justification.assumptions.iter().map(ToString::to_string).collect::<Vec<_>>(),
         }),
         Err(refusal) => json!({
-            "rewrite": way.rewrite.name(),
-            "title": way.title,
+            "rewrite": option.rewrite.name(),
+            "title": option.title,
             "applies": false,
             "item": refusal.item.to_string(),
-            "also": way.also.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "also": option.also.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "refusal": diagnostic_json(file, text, &refusal.diagnostic),
         }),
     };
@@ -175,7 +172,7 @@ fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
     json!({
         "role": role.role,
         "nearly": role.nearly,
-        "ways": role.ways.iter().map(way).collect::<Vec<_>>(),
+        "ways": role.ways.iter().map(option).collect::<Vec<_>>(),
         "obstacles": role.obstacles.iter().map(obstacle).collect::<Vec<_>>(),
     })
 }

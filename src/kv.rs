@@ -4,10 +4,10 @@ mod directory;
 mod members;
 
 use crate::Protocols;
-use crate::args::{Format, Kv, KvCommand, KvFile, MoreKv, Replace};
-use crate::deploy::{keep_all, until_stopped};
+use crate::args::{Format, Kv, KvCommand, KvFile, Replace};
+use crate::deploy::{supervise, until_stopped};
 use crate::deployment::{running, shared};
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, OrUsage, Result, describe, usage};
 use crate::node;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{Deployment, Durability};
@@ -17,9 +17,10 @@ use anabranch::storage::sync_directories;
 use anabranch_kv::backup::Store;
 use anabranch_kv::edge;
 use anabranch_kv::session::Order;
+use anyhow::{Context, anyhow};
 use directory::{
-    CLUSTER, DEPLOYMENT, FIRST_NODE, check_not_running, claim, has_nodes, hold, hold_ports, keep, options,
-    stored_options, write_deployment_file,
+    CLUSTER, DEPLOYMENT, FIRST_NODE, check_not_running, check_options, has_nodes, lock_directory, lock_ports,
+    options, stored_options, write_deployment_file, write_if_changed,
 };
 use members::Members;
 use serde_json::json;
@@ -30,28 +31,32 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Runs the subcommand. A store serves until SIGINT or SIGTERM.
-pub fn run(args: &Kv, more: &MoreKv) -> Result {
+pub fn run(args: &Kv) -> Result {
     let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
-    match &args.verb {
+    match &args.command {
         // A user who types `backup` instead of `restore` would otherwise overwrite the backup just when it is needed.
-        Some(KvCommand::Backup { of, force: false }) if of.file.exists() => {
-            return Err(CommandError::usage(format!(
+        Some(KvCommand::Backup { backup, force: false }) if backup.file.exists() => {
+            return Err(usage(format!(
                 "{} already exists\n  help: pass `--force` to overwrite it",
-                of.file.display()
+                backup.file.display()
             )));
         }
-        Some(KvCommand::Backup { of, .. }) => return copy(of, "bytes written", &Store::backup),
-        Some(KvCommand::Replace { folder, force }) => {
-            return replace(folder, *force, args.format, &protocols);
+        Some(KvCommand::Backup { backup, .. }) => return copy(backup, "bytes written", &Store::backup),
+        Some(KvCommand::Replace { data_dir, force }) => {
+            return replace(data_dir, *force, args.format, &protocols);
         }
-        Some(KvCommand::Restore { of, merge }) => {
-            return copy(of, "keys restored", &|store, file| match if *merge { 0 } else { store.keys()? } {
-                0 => store.restore(file),
-                keys => Err(io::Error::other(format!(
-                    "the store has {keys} keys, which may be newer than the backup's; nothing was restored\n  \
+        Some(KvCommand::Restore { backup, merge }) => {
+            return copy(
+                backup,
+                "keys restored",
+                &|store, file| match if *merge { 0 } else { store.keys()? } {
+                    0 => store.restore(file),
+                    keys => Err(io::Error::other(format!(
+                        "the store has {keys} keys, which may be newer than the backup's; nothing was restored\n  \
                      help: restore into a new store, or pass `--merge` to overwrite the keys that both have"
-                ))),
-            });
+                    ))),
+                },
+            );
         }
         None => {}
     }
@@ -63,12 +68,12 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
     let args =
         &Kv { dir: args.dir.clone().or_else(|| (!args.memory).then(|| "kv-data".into())), ..args.clone() };
     let protocol = anabranch_kv::protocol(args.scaled);
-    let mut edge = Proxy {
+    let mut proxy = Proxy {
         listener: listen(args.port)?,
         protocol,
         durable: args.dir.is_some(),
         password: password(args.password_file.as_ref())?.map(Arc::from),
-        order: if more.order.as_deref() == Some("shard") { Order::Shard } else { Order::Connection },
+        order: if args.order.as_deref() == Some("shard") { Order::Shard } else { Order::Connection },
         // A store's own directory has its list of shards.
         reassign: args.reassign || args.deployment.is_empty(),
         format: args.format,
@@ -77,20 +82,20 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         let mut groups = Vec::new();
         for file in &args.deployment {
             let (protocol, deployment) = running(file, &protocols)?;
-            (edge.protocol, edge.durable) = (protocol, deployment.durability != Durability::Off);
+            (proxy.protocol, proxy.durable) = (protocol, deployment.durability != Durability::Off);
             if deployment.limits.frame_bytes < edge::FRAME_BYTES {
                 let (file, least) = (file.display(), edge::FRAME_BYTES);
-                return Err(CommandError::usage(format!(
+                return Err(usage(format!(
                     "{file}: `frame_bytes` must be at least {least} to hold a batch of commands"
                 )));
             }
             groups.push(deployment);
         }
-        if groups.iter().any(|group| group.protocol != edge.protocol.name()) {
-            return Err(CommandError::usage("all shards must use the same protocol"));
+        if groups.iter().any(|group| group.protocol != proxy.protocol.name()) {
+            return Err(usage("all shards must use the same protocol"));
         }
         check_shard_order(&args.deployment, &groups)?;
-        edge.open(groups)?;
+        proxy.open(groups)?;
         until_stopped(|| std::thread::sleep(Duration::from_millis(100)))?;
         return Ok(Exit::Ok);
     }
@@ -98,18 +103,17 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         // A node that restarted without its state would forget its promises, so all nodes run in this process and exit
         // together.
         let start = |deployment| LocalCluster::start(shared(protocol), deployment);
-        let clusters: std::result::Result<Vec<LocalCluster>, _> =
-            deployments(args).into_iter().map(start).collect();
-        let clusters = clusters.map_err(|error| CommandError::failure(error.to_string()))?;
-        edge.open(clusters.iter().map(|cluster| cluster.deployment().clone()).collect())?;
+        let clusters =
+            deployments(args).into_iter().map(start).collect::<std::result::Result<Vec<_>, _>>()?;
+        proxy.open(clusters.iter().map(|cluster| cluster.deployment().clone()).collect())?;
         until_stopped(|| std::thread::sleep(Duration::from_millis(100)))?;
         for cluster in clusters {
             cluster.stop();
         }
         return Ok(Exit::Ok);
     };
-    let _held = hold(dir)?;
-    let args = &claim(dir, args)?;
+    let _lock = lock_directory(dir)?;
+    let args = &check_options(dir, args)?;
     let mut groups = deployments(args);
     // Keep the new ports bound until all are chosen, so that no port is chosen twice.
     let mut chosen = Vec::new();
@@ -117,7 +121,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         write_deployment_file(protocol, group, &mut chosen)?;
     }
     drop(chosen);
-    let _ports = groups.iter().map(hold_ports).collect::<Result<Vec<_>>>()?;
+    let _ports = groups.iter().map(lock_ports).collect::<Result<Vec<_>>>()?;
     groups.iter().try_for_each(|group| check_not_running(protocol, group))?;
     groups.iter().for_each(|group| anabranch::found_new_roles(protocol, group));
     // Write the `CLUSTER` file last: once it exists, a shard without node directories counts as lost.
@@ -127,22 +131,22 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
     new.try_for_each(|group| {
         std::fs::create_dir(group.join(FIRST_NODE)).and_then(|()| sync_directories(group))
     })
-    .and_then(|()| keep(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
-    .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
+    .and_then(|()| write_if_changed(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
+    .with_context(|| file.display().to_string())?;
     let (mut members, mut nodes) = (Members::new(args, groups), Vec::new());
     members.reconcile(&mut nodes)?;
-    let (mut edge, mut opened, mut reconciled) = (Some(edge), Ok(()), Instant::now());
-    let ended = keep_all(nodes, &mut |nodes, last| {
+    let (mut proxy, mut opened, mut reconciled) = (Some(proxy), Ok(()), Instant::now());
+    let ended = supervise(nodes, &mut |nodes, last| {
         if last || reconciled.elapsed() >= Duration::from_secs(1) {
             // The nodes that write the membership files report errors in them, and a later read may succeed.
             let _ = members.reconcile(nodes);
             reconciled = Instant::now();
         }
         // Open the proxy once every node has been tried, so that a node that cannot start does not block clients.
-        if nodes.iter().all(|(_, report)| report.untried.is_empty())
-            && let Some(edge) = edge.take()
+        if nodes.iter().all(|(_, report)| report.starting.is_empty())
+            && let Some(proxy) = proxy.take()
         {
-            opened = edge.open(members.groups.clone());
+            opened = proxy.open(members.groups.clone());
         }
     });
     opened.and(ended)
@@ -155,16 +159,16 @@ fn check_shard_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     let store =
         std::path::absolute(&files[0]).ok().and_then(|file| Some(file.parent()?.parent()?.to_owned()));
     let store = store.and_then(|dir| stored_options(&dir).ok()?).map(|store| deployments(&store));
-    let of_folder = || store.into_iter().flatten().map(|group| group.name).collect();
-    let wanted: Vec<String> = names.iter().find_map(|name| all_groups(name)).unwrap_or_else(of_folder);
-    let why = if wanted.iter().any(|name| names.contains(&name.as_str())) && wanted != names {
-        format!("the store has the shards {}", wanted.join(", "))
+    let from_directory = || store.into_iter().flatten().map(|group| group.name).collect();
+    let expected: Vec<String> = names.iter().find_map(|name| all_groups(name)).unwrap_or_else(from_directory);
+    let why = if expected.iter().any(|name| names.contains(&name.as_str())) && expected != names {
+        format!("the store has the shards {}", expected.join(", "))
     } else if (1..names.len()).any(|at| names[..at].contains(&names[at])) {
         "each shard needs a unique `name`".to_string()
     } else {
         return Ok(());
     };
-    Err(CommandError::usage(format!(
+    Err(usage(format!(
         "{why}, but the deployment files are for {}\n  help: pass `--deployment` once for each shard, in shard order",
         names.join(", ")
     )))
@@ -196,16 +200,16 @@ fn deployments(args: &Kv) -> Vec<Deployment> {
     (0..args.shards).map(group).collect()
 }
 
-/// Allows the node whose data directory is `folder` to restart with empty state.
-fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) -> Result {
-    let deployment = folder.with_file_name(DEPLOYMENT);
-    let node = folder.file_name().filter(|_| deployment.is_file());
+/// Allows the node whose data directory is `data_dir` to restart with empty state.
+fn replace(data_dir: &Path, force: bool, format: Format, protocols: &Protocols) -> Result {
+    let deployment = data_dir.with_file_name(DEPLOYMENT);
+    let node = data_dir.file_name().filter(|_| deployment.is_file());
     let node = node.ok_or_else(|| {
-        CommandError::usage(format!(
+        usage(format!(
             "{} is not the data directory of a store's node: there is no {DEPLOYMENT} next to it\n  \
              help: with `--shards`, include the shard, as in data/0/replica.1. If the file was removed, start \
              the store to regenerate it",
-            folder.display()
+            data_dir.display()
         ))
     })?;
     crate::replace::run(
@@ -215,28 +219,23 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
 }
 
 /// Runs a backup or a restore, and prints the count that `run` returns, followed by `what`.
-fn copy(of: &KvFile, what: &str, run: &dyn Fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
-    let password = password(of.password_file.as_ref())?;
-    let store = Store::connect((Ipv4Addr::LOCALHOST, of.port).into(), password.as_deref());
-    let mut store = store.map_err(|error| {
-        CommandError::failure(format!("cannot use the store on port {}: {error}", of.port))
-    })?;
-    let much = run(&mut store, &of.file)
-        .map_err(|error| CommandError::failure(format!("{}: {error}", of.file.display())))?;
-    println!("{much} {what}");
+fn copy(backup: &KvFile, what: &str, run: &dyn Fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
+    let password = password(backup.password_file.as_ref())?;
+    let store = Store::connect((Ipv4Addr::LOCALHOST, backup.port).into(), password.as_deref());
+    let mut store = store.with_context(|| format!("cannot use the store on port {}", backup.port))?;
+    let count = run(&mut store, &backup.file).with_context(|| backup.file.display().to_string())?;
+    println!("{count} {what}");
     Ok(Exit::Ok)
 }
 
 /// Reads the password from the first line of `file`.
 fn password(file: Option<&PathBuf>) -> Result<Option<Vec<u8>>> {
     let Some(file) = file else { return Ok(None) };
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| CommandError::usage(format!("{}: {error}", file.display())))?;
+    let text = std::fs::read_to_string(file).with_context(|| file.display().to_string()).or_usage()?;
     match text.lines().next().unwrap_or_default() {
-        "" => Err(CommandError::usage(format!(
-            "{}: the first line must contain the password, but is empty",
-            file.display()
-        ))),
+        "" => {
+            Err(usage(format!("{}: the first line must contain the password, but is empty", file.display())))
+        }
         password => Ok(Some(password.into())),
     }
 }
@@ -248,7 +247,7 @@ fn listen(port: u16) -> Result<TcpListener> {
         } else {
             ""
         };
-        CommandError::failure(format!("cannot listen on port {port}: {error}{help}"))
+        anyhow!("cannot listen on port {port}: {error}{help}")
     })
 }
 
@@ -266,25 +265,21 @@ struct Proxy {
 impl Proxy {
     /// Serves clients on a new thread until this process exits.
     fn open(self, deployments: Vec<Deployment>) -> Result<()> {
-        let failed = |error: io::Error| CommandError::failure(format!("clients cannot be served: {error}"));
-        let port = self.listener.local_addr().map_err(failed)?.port();
-        self.listener.set_nonblocking(true).map_err(failed)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let failed = "clients cannot be served";
+        let port = self.listener.local_addr().context(failed)?.port();
+        self.listener.set_nonblocking(true).context(failed)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context(failed)?;
         let thread = std::thread::Builder::new().name("edge".into()).spawn(move || {
             if let Err(error) = runtime.block_on(self.serve(&deployments, port)) {
                 // Nodes that run as child processes exit with this process.
-                eprintln!("error: clients cannot be served: {error}");
+                eprintln!("error: {failed}: {}", describe(&error));
                 std::process::exit(Exit::Failure.code().into());
             }
         });
-        thread.map(drop).map_err(failed)
+        thread.map(drop).context(failed)
     }
 
-    async fn serve(
-        self,
-        deployments: &[Deployment],
-        port: u16,
-    ) -> std::result::Result<(), Box<dyn std::error::Error>> {
+    async fn serve(self, deployments: &[Deployment], port: u16) -> Result<()> {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
         let mut shards = Vec::new();
         for deployment in deployments {

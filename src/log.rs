@@ -4,28 +4,29 @@ use crate::Protocols;
 use crate::args::{Format, Log, LogCommand, LogName};
 use crate::deploy::runtime;
 use crate::deployment::running;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, usage, with_help};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
 use anabranch_log::{Batch, LogError, Logs, Page, batch_bytes, protocol_named};
+use anyhow::{Context, bail};
 use serde_json::json;
 use std::io::{BufRead, stdin};
 use tokio::sync::mpsc::{Receiver, channel};
 
 /// The maximum number of input lines per batch.
-const LINES: usize = 1000;
+const MAX_BATCH_LINES: usize = 1000;
 
 /// The maximum number of consecutive reads without progress. Each waits a second, and stores remind leaders of
 /// undecided entries within ten seconds.
-const WAITS: u32 = 12;
+const MAX_IDLE_READS: u32 = 12;
 
 /// Runs the subcommand.
 pub fn run(args: &Log, protocols: &Protocols) -> Result {
-    runtime()?.block_on(carry_out(&args.verb, protocols))
+    runtime()?.block_on(execute(&args.command, protocols))
 }
 
-async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
-    match verb {
+async fn execute(command: &LogCommand, protocols: &Protocols) -> Result {
+    match command {
         LogCommand::Append { name, records, epoch } => {
             let deployment = deployment(name, protocols)?;
             let logs = connect_to(&deployment).await?;
@@ -38,7 +39,7 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
             while let Some(line) = if left.is_some() { left.take() } else { lines.recv().await } {
                 let mut batch = vec![line?];
                 let mut bytes = batch[0].len();
-                while batch.len() < LINES
+                while batch.len() < MAX_BATCH_LINES
                     && let Ok(line) = lines.try_recv()
                 {
                     bytes += line.as_ref().map_or(0, |line| line.len() + 1);
@@ -59,14 +60,12 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
                 let page = logs.read(&name.log, next, end.is_ok()).await.map_err(failed)?;
                 print_page(&name.log, next, &page, *format)?;
                 waits = if page.next == next { waits + 1 } else { 0 };
-                if waits > if end.is_ok() { WAITS } else { 0 } {
+                if waits > if end.is_ok() { MAX_IDLE_READS } else { 0 } {
                     let why = end.map_or_else(
                         |why| why.to_string(),
                         |_| "no leader has confirmed what is committed there; see `anabranch status`".into(),
                     );
-                    return Err(CommandError::failure(format!(
-                        "the log may have more records from offset {next}: {why}"
-                    )));
+                    bail!("the log may have more records from offset {next}: {why}");
                 }
                 next = page.next;
             }
@@ -93,7 +92,7 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
             // A mistyped offset would drop everything.
             let end = logs.end(&name.log).await.map_err(failed)?;
             if *below > end {
-                return Err(CommandError::usage(format!(
+                return Err(usage(format!(
                     "`{}` ends at {end}, before {below}: nothing was trimmed",
                     name.log
                 )));
@@ -113,7 +112,7 @@ async fn connect(name: &LogName, protocols: &Protocols) -> Result<Logs> {
 }
 
 async fn connect_to(deployment: &Deployment) -> Result<Logs> {
-    Logs::connect(deployment).await.map_err(|e| CommandError::failure(e.to_string()))
+    Ok(Logs::connect(deployment).await?)
 }
 
 fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
@@ -124,32 +123,28 @@ fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
             name.deployment.display(),
             protocol.name()
         );
-        return Err(CommandError::usage(message));
+        return Err(usage(message));
     }
     Ok(deployment)
 }
 
-fn failed(error: LogError) -> CommandError {
+fn failed(error: LogError) -> anyhow::Error {
     match &error {
-        LogError::Sealed(stands) => CommandError {
-            exit: Exit::Violation,
-            message: format!(
-                "{error}\n  help: pass `--epoch {}` to write in the current epoch",
-                stands.epoch
-            ),
-        },
-        _ => CommandError::failure(error.to_string()),
+        LogError::Sealed(state) => {
+            let help = format!("pass `--epoch {}` to write in the current epoch", state.epoch);
+            Exit::Violation.mark(with_help(error, &help))
+        }
+        _ => error.into(),
     }
 }
 
 /// Reads the lines of standard input on a separate thread, so that waiting for input does not stall the client.
 fn lines() -> Receiver<Result<Bytes>> {
-    let (give, lines) = channel(LINES);
+    let (sender, lines) = channel(MAX_BATCH_LINES);
     std::thread::spawn(move || {
         for line in stdin().lock().split(b'\n') {
-            let line =
-                line.map(Bytes::from).map_err(|e| CommandError::failure(format!("standard input: {e}")));
-            if give.blocking_send(line).is_err() {
+            let line = line.map(Bytes::from).context("standard input");
+            if sender.blocking_send(line).is_err() {
                 break;
             }
         }

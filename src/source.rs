@@ -1,7 +1,7 @@
 //! Reading protocols from files: `protocol!` blocks of Rust files, or the bare text of one protocol.
 
 pub use crate::deployment::read;
-use crate::exit::{CommandError, Exit, Result};
+use crate::exit::{Exit, Result, describe, usage};
 use anabranch::core::saved::BOM;
 use anabranch::deploy::parse_duration;
 use anabranch_lang::Outcome;
@@ -10,9 +10,11 @@ use anabranch_lang::ir::{Constant, Param, Place, Protocol, Tokens};
 use anabranch_lang::token::limits::STACK_BYTES;
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::eval::ty::Ty;
+use anyhow::Context;
 #[cfg(feature = "rewrite")]
 use proc_macro2::{TokenStream, TokenTree};
 use std::path::Path;
+use toml_edit::Value;
 
 /// Runs a subcommand with enough stack for all source within the language's limits. The whole subcommand moves to the
 /// new thread, because spans are valid only on the thread that parsed them.
@@ -52,10 +54,15 @@ fn begins(text: &str, word: &str) -> bool {
     lines.next().and_then(|l| l.split_whitespace().next()) == Some(word)
 }
 
+/// Reads a file that the protocols in the file `importer` import.
+pub fn read_import(importer: &Path, name: &str) -> std::io::Result<String> {
+    read(&importer.with_file_name(name)).map_err(|error| std::io::Error::other(describe(&error)))
+}
+
 /// Parses and checks all protocols in a file. Spans are relative to the start of the file, and imports to its
 /// directory.
 pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
-    let files = |named: &str| read(&path.with_file_name(named)).map_err(|error| error.message);
+    let files = |named: &str| read_import(path, named);
     if is_bare(text) {
         return vec![anabranch_lang::driver::parse_str_with(text, &files)];
     }
@@ -64,13 +71,18 @@ pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
 
 /// The protocol that a subcommand works on: the one called `name`, or else the only one in the file.
 pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
+    choose(path, text, name, "--protocol")
+}
+
+/// Like [`one`]. `syntax` is how the subcommand's user names a protocol.
+pub fn choose(path: &Path, text: &str, name: Option<&str>, syntax: &str) -> Result<Protocol> {
     let file = path.display();
     let mut found = Vec::new();
     for outcome in protocols(path, text) {
         if let Some(limit) = outcome.diagnostics.iter().find(|d| d.code == "limit") {
             let help = limit.help.as_ref().map_or(String::new(), |help| format!("\n  help: {help}"));
             let message = format!("{file}:{:?}: {}{help}", Place(limit.primary.0), limit.message);
-            return Err(CommandError { exit: Exit::Violation, message });
+            return Err(Exit::Violation.error(message));
         }
         match outcome
             .protocol
@@ -80,19 +92,19 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
             None => {
                 let message =
                     format!("a protocol in {file} has errors\n  help: see `anabranch check {file}`");
-                return Err(CommandError { exit: Exit::Violation, message });
+                return Err(Exit::Violation.error(message));
             }
         }
     }
     let names = found.iter().map(|p| p.name.clone()).collect::<Vec<_>>().join(", ");
     match (name, found.len()) {
-        (_, 0) => Err(CommandError::usage(format!("{file} contains no `protocol!` block"))),
+        (_, 0) => Err(usage(format!("{file} contains no `protocol!` block"))),
         (None, 1) => Ok(found.remove(0)),
-        (None, _) => Err(CommandError::usage(format!(
-            "{file} contains several protocols\n  help: choose one with --protocol: {names}"
+        (None, _) => Err(usage(format!(
+            "{file} contains several protocols\n  help: choose one with {syntax}: {names}"
         ))),
         (Some(name), _) => found.into_iter().find(|p| p.name == name).ok_or_else(|| {
-            CommandError::usage(format!("{file} contains no protocol `{name}`\n  help: it contains {names}"))
+            usage(format!("{file} contains no protocol `{name}`\n  help: it contains {names}"))
         }),
     }
 }
@@ -114,7 +126,8 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
 #[cfg(feature = "rewrite")]
 pub fn module_path(file: &Path, text: &str, protocol: &str) -> String {
     let file = std::path::absolute(file).unwrap_or_default().with_extension("");
-    let is_sources = |folder: &&Path| folder.ends_with("src") && folder.with_file_name("Cargo.toml").exists();
+    let is_sources =
+        |directory: &&Path| directory.ends_with("src") && directory.with_file_name("Cargo.toml").exists();
     let within = file.ancestors().find(is_sources).and_then(|src| file.strip_prefix(src).ok());
     let names = within.into_iter().filter(|path| !path.starts_with("bin")).flatten();
     let modules = names.filter(|name| !["lib", "main", "mod"].iter().any(|root| name == root));
@@ -142,14 +155,16 @@ fn modules_around(tokens: TokenStream, protocol: &str) -> Option<String> {
 }
 
 /// Converts a param's TOML value to the form of a default. Supports only simple types and lists of them.
-pub fn constant(protocol: &Protocol, param: &Param, value: &toml::Value) -> Option<Constant> {
-    fn rust(ty: &Ty, value: &toml::Value) -> Option<String> {
+pub fn constant(protocol: &Protocol, param: &Param, value: &Value) -> Option<Constant> {
+    fn rust(ty: &Ty, value: &Value) -> Option<String> {
         match (ty, value) {
-            (Ty::Str, toml::Value::String(text)) => Some(format!("String::from({text:?})")),
-            (Ty::Bytes, toml::Value::String(text)) => Some(format!("Bytes::from({text:?})")),
-            (Ty::Bool, toml::Value::Boolean(_)) => Some(value.to_string()),
-            (Ty::Int(width), toml::Value::Integer(n)) if width.holds((*n).into()) => Some(n.to_string()),
-            (Ty::List(ty), toml::Value::Array(items)) => {
+            (Ty::Str, Value::String(text)) => Some(format!("String::from({:?})", text.value())),
+            (Ty::Bytes, Value::String(text)) => Some(format!("Bytes::from({:?})", text.value())),
+            (Ty::Bool, Value::Boolean(flag)) => Some(flag.value().to_string()),
+            (Ty::Int(width), Value::Integer(n)) if width.holds((*n.value()).into()) => {
+                Some(n.value().to_string())
+            }
+            (Ty::List(ty), Value::Array(items)) => {
                 let items: Option<Vec<String>> = items.iter().map(|item| rust(ty, item)).collect();
                 Some(format!("vec![{}]", items?.join(", ")))
             }
@@ -167,11 +182,10 @@ pub fn write_output(from: &Path, path: &Path, text: &str) -> Result<()> {
     let is_input = path.canonicalize().is_ok_and(|path| from.canonicalize().is_ok_and(|from| from == path));
     let has_rules = |old: String| protocol_blocks(&old).is_ok_and(|blocks| !blocks.is_empty());
     if path.is_file() && (is_input || read(path).is_ok_and(has_rules)) {
-        return Err(CommandError::usage(format!(
+        return Err(usage(format!(
             "{} is the input or contains a protocol, and would be overwritten: choose another output file",
             path.display()
         )));
     }
-    std::fs::write(path, text)
-        .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", path.display())))
+    std::fs::write(path, text).with_context(|| format!("{} cannot be written", path.display()))
 }

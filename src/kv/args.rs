@@ -1,7 +1,7 @@
 //! The options of `anabranch kv`. The doc comments are the text of `--help`.
 
 use super::Format;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 /// `anabranch kv`
@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub struct Kv {
     /// An operation on an existing store; without one, the store is started
     #[command(subcommand)]
-    pub verb: Option<KvCommand>,
+    pub command: Option<KvCommand>,
     /// Number of nodes in each role: proposers, acceptors and replicas
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub nodes: u32,
@@ -58,6 +58,9 @@ pub struct Kv {
     /// Distinguishes this store's shards from other stores'; generated at creation and kept in the data directory
     #[arg(long, hide = true)]
     pub id: Option<u32>,
+    /// Which pipelined commands of a connection keep their order: all, or those of each shard, which is much faster
+    #[arg(long, value_name = "SCOPE", default_value = "connection", value_parser = ["connection", "shard"])]
+    pub order: Option<String>,
 }
 
 /// The subcommands of `anabranch kv`
@@ -67,7 +70,7 @@ pub enum KvCommand {
     Replace {
         /// The node's data directory, such as `data/acceptor.1`
         #[arg(value_name = "FOLDER")]
-        folder: PathBuf,
+        data_dir: PathBuf,
         /// Skip the check that the other nodes can restore the state, for example while one is down
         #[arg(long)]
         force: bool,
@@ -76,7 +79,7 @@ pub enum KvCommand {
     Backup {
         /// The backup file and the store to back up
         #[command(flatten)]
-        of: KvFile,
+        backup: KvFile,
         /// Overwrite the file if it exists
         #[arg(long)]
         force: bool,
@@ -85,7 +88,7 @@ pub enum KvCommand {
     Restore {
         /// The backup file and the store to restore
         #[command(flatten)]
-        of: KvFile,
+        backup: KvFile,
         /// Accept a store that has keys; those that the backup has too are overwritten, or deleted if they have expired
         #[arg(long)]
         merge: bool,
@@ -104,12 +107,4 @@ pub struct KvFile {
     /// File that contains the store's password
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-}
-
-// Further options of `kv`.
-#[derive(Parser, Debug)]
-pub(crate) struct MoreKv {
-    /// Which pipelined commands of a connection keep their order: all, or those of each shard, which is much faster
-    #[arg(long, value_name = "SCOPE", default_value = "connection", value_parser = ["connection", "shard"])]
-    pub order: Option<String>,
 }

@@ -2,11 +2,12 @@
 
 use super::deployments;
 use crate::args::Kv;
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, DeploymentFile, Installation};
 use anabranch::storage::sync_directories;
+use anyhow::{Context, anyhow, bail};
 use clap::{Args, FromArgMatches};
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
@@ -20,22 +21,22 @@ use std::time::{Duration, Instant};
 /// A copy of a data directory has the name and addresses of the original, whose nodes would then serve the copy's
 /// clients. The supervisor holds the lock, because nodes exit and restart. Fewer than half of the ports may belong to
 /// other programs.
-pub(super) fn hold_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
+pub(super) fn lock_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
     let tried = Vec::from_iter(group.addresses().into_iter().flatten().map(UdpSocket::bind));
     let taken = tried.iter().filter(|one| one.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse));
     match 2 * taken.count() < tried.len() {
         true => Ok(tried.into_iter().flatten().collect()),
-        false => Err(is_a_copy("another `anabranch kv` already uses these ports", group)),
+        false => Err(copy_error("another `anabranch kv` already uses these ports", group)),
     }
 }
 
-fn is_a_copy(why: &str, group: &Deployment) -> CommandError {
-    CommandError::failure(format!(
+fn copy_error(why: &str, group: &Deployment) -> anyhow::Error {
+    anyhow!(
         "{why}: is {} a copy?\n  \
          help: stop the other store, or remove `{DEPLOYMENT}` from each shard's directory in the copy, which \
          then gets new ports",
         group.data_dir.display()
-    ))
+    )
 }
 
 /// Fails if nodes of `group` are already running, even without their supervisor.
@@ -48,7 +49,7 @@ pub(super) fn check_not_running(protocol: &dyn Protocol, group: &Deployment) -> 
         // A node that hangs serves no clients, and must not prevent the other nodes from starting.
         while Control::connect_within(protocol, &group, node, Duration::from_secs(1)).is_ok() {
             if Instant::now() > until {
-                return Err(is_a_copy(
+                return Err(copy_error(
                     &format!(
                         "{} of a store with this name is already running at {address}",
                         group.node_name(node)
@@ -72,19 +73,19 @@ pub(super) fn write_deployment_file(
     chosen: &mut Vec<TcpListener>,
 ) -> Result<()> {
     let file = group.data_dir.join(DEPLOYMENT);
-    let failed = |error: io::Error| CommandError::failure(format!("{}: {error}", file.display()));
+    let shown = || file.display().to_string();
     let known = match file.is_file() {
         true => {
             let known = Deployment::load(&file, protocol).map_err(|error| {
                 let help =
                     format!("fix {}, or remove it to have it regenerated with new ports", file.display());
-                CommandError::usage(format!("{}\n  help: {help}", error.to_string().trim_end()))
+                usage(format!("{}\n  help: {help}", error.to_string().trim_end()))
             })?;
             let shape = |it: &Deployment| {
                 format!("`{}` with {} member slots per role", it.name, it.roles[0].instances)
             };
             if has_nodes(&group.data_dir) && shape(&known) != shape(group) {
-                return Err(CommandError::failure(format!(
+                bail!(
                     "{} describes {}, but the store expects {} there\n  \
                      help: check that each shard's directory is in the right place, and that the file \
                      `{CLUSTER}` has the store's original `--nodes` and `--spare`. If the shards have names \
@@ -92,7 +93,7 @@ pub(super) fn write_deployment_file(
                     file.display(),
                     shape(&known),
                     shape(group)
-                )));
+                );
             }
             known.params.into_iter().for_each(|(name, value)| _ = group.params.entry(name).or_insert(value));
             known.roles
@@ -103,8 +104,8 @@ pub(super) fn write_deployment_file(
         let old = known.iter().find(|old| old.name == role.name).map_or(&[][..], |old| &old.addresses);
         role.addresses = old.to_vec();
         while role.addresses.len() < role.instances as usize {
-            let listener = free_port().map_err(failed)?;
-            let address = listener.local_addr().map_err(failed)?;
+            let listener = free_port().with_context(shown)?;
+            let address = listener.local_addr().with_context(shown)?;
             // Skip ports that are assigned to nodes that are not running yet.
             if !known.iter().any(|role| role.addresses.contains(&address)) {
                 role.addresses.push(address);
@@ -114,74 +115,76 @@ pub(super) fn write_deployment_file(
     }
     // In a copy of the data directory, a moved node that kept its port would respond to the original's clients.
     if known.is_empty() {
-        group.undo_moves().map_err(failed)?;
+        group.undo_moves().with_context(shown)?;
     }
-    let mut text = format!(
+    let mut new = DeploymentFile::new(&file, &group.protocol);
+    new.set_heading(
         "# Written by `anabranch kv` at each start, for `anabranch member`, `status` and the like.\n\
-         # Addresses and `installation` stay, and so do params that you add; other changes are lost.\n\
-         protocol = {:?}\nname = {:?}\ndurability = \"group-commit\"\ndata_dir = \".\"\n",
-        group.protocol, group.name
+         # Addresses and `installation` stay, and so do params that you add; other changes are lost.\n",
     );
+    new.set(&["name"], &group.name);
+    new.set(&["durability"], "group-commit");
+    new.set(&["data_dir"], ".");
     // An existing store keeps the names under which it may be installed.
     let installation = match file.is_file() {
         true => crate::deployment::installation(&file)?.name,
-        false => Some(anabranch::deploy::Installation::name_from(&group.name)),
+        false => Some(Installation::name_from(&group.name)),
     };
-    text.extend(installation.map(|name| format!("installation = {name:?}\n")));
+    installation.into_iter().for_each(|name| new.set(&["installation"], name));
     for (role, info) in group.roles.iter().zip(protocol.role_infos()) {
-        text += &format!("\n[roles.{}]\n", role.name);
         if info.whole.is_none() {
-            text += &format!("instances = {}\nspare = {}\n", role.instances, role.spare);
+            new.set(&["roles", &role.name, "instances"], i64::from(role.instances));
+            new.set(&["roles", &role.name, "spare"], i64::from(role.spare));
         }
-        let all: Vec<String> = role.addresses.iter().map(|address| format!("\"{address}\"")).collect();
-        text += &format!("addresses = [{}]\n", all.join(", "));
+        new.set_addresses(&role.name, &role.addresses);
     }
-    text += "\n[params]\n";
     for (name, value) in &group.params {
-        text += &match protocol.params().iter().any(|param| param.name == name && param.ty == "Duration") {
-            true => format!("{name} = \"{value:?}ms\"\n"),
-            false => format!("{name} = {value:?}\n"),
-        };
+        let is_duration = protocol.params().iter().any(|param| param.name == name && param.ty == "Duration");
+        let text = format!("{value:?}{}", if is_duration { "ms" } else { "" });
+        // Durations and integers that are too large for TOML are written as strings.
+        new.set(&["params", name], text.parse().unwrap_or_else(|_| toml_edit::Value::from(&text)));
     }
-    keep(&group.data_dir, &file, text).map_err(failed)
+    // Users append their params to the file.
+    let empty_params = if group.params.is_empty() { "\n[params]\n" } else { "" };
+    write_if_changed(&group.data_dir, &file, new.to_string() + empty_params).with_context(shown)
 }
 
-/// Replaces `file` atomically, and first creates its directory `folder` if necessary.
-pub(super) fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
+/// Replaces `file` atomically, and first creates `directory` if necessary.
+pub(super) fn write_if_changed(directory: &Path, file: &Path, text: String) -> io::Result<()> {
     // A full disk must not keep the store from starting.
     if std::fs::read_to_string(file).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    std::fs::create_dir_all(folder)?;
-    sync_directories(folder)?;
+    std::fs::create_dir_all(directory)?;
+    sync_directories(directory)?;
     anabranch::storage::write_atomically(file, &text)
 }
 
 /// Binds a port below the ephemeral range, so that no outgoing connection takes it while its node restarts.
 fn free_port() -> io::Result<TcpListener> {
-    let draw = RandomState::new().hash_one(0) % 10_000;
+    let start = RandomState::new().hash_one(0) % 10_000;
     let mut tries =
-        (0..100).map(|n| TcpListener::bind((Ipv4Addr::LOCALHOST, 20_000 + (draw + 97 * n) as u16 % 12_000)));
+        (0..100).map(|n| TcpListener::bind((Ipv4Addr::LOCALHOST, 20_000 + (start + 97 * n) as u16 % 12_000)));
     tries.find(|tried| tried.is_ok()).unwrap_or_else(|| Err(io::Error::other("there is no free port")))
 }
 
 /// Locks `dir` against other processes for as long as the returned file is open.
-pub(super) fn hold(dir: &Path) -> Result<File> {
-    let held = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
-    let held = held.map_err(|error| CommandError::failure(format!("{}: {error}", dir.display())))?;
-    match held.try_lock() {
+pub(super) fn lock_directory(dir: &Path) -> Result<File> {
+    let lock = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
+    let lock = lock.with_context(|| dir.display().to_string())?;
+    match lock.try_lock() {
         Err(TryLockError::WouldBlock) => {
-            let begun = stored_options(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
-            let files = begun.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
+            let stored = stored_options(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
+            let files = stored.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
             let files: Vec<String> = files.map(|file| format!("--deployment {}", file.display())).collect();
-            Err(CommandError::failure(format!(
+            Err(anyhow!(
                 "another `anabranch kv` is already running the store in {}\n  \
                  help: to serve it on another port, pass `{}` instead of --dir",
                 dir.display(),
                 files.join(" ")
-            )))
+            ))
         }
-        _ => Ok(held),
+        _ => Ok(lock),
     }
 }
 
@@ -197,7 +200,7 @@ pub(super) fn stored_options(dir: &Path) -> Result<Option<Kv>> {
             "write the options that the store was created with into this file, such as `--nodes 3 --shards 1 --spare 0`"
         }
     };
-    let failed = |why: &str| CommandError::failure(format!("{}: {why}\n  help: {help}", file.display()));
+    let failed = |why: &str| anyhow!("{}: {why}\n  help: {help}", file.display());
     let options = match std::fs::read_to_string(&file) {
         Err(error)
             if error.kind() == io::ErrorKind::NotFound && !has_nodes(dir) && !has_nodes(&dir.join("0")) =>
@@ -219,7 +222,7 @@ pub(super) const FIRST_NODE: &str = "proposer.0";
 /// The names and paths of the nodes' data directories in the shard directory `group`.
 pub(super) fn nodes(group: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let roles = [false, true].map(|scaled| anabranch_kv::protocol(scaled).roles()).concat();
-    folders(group)
+    subdirectories(group)
         .filter(move |(name, _)| name.split_once('.').is_some_and(|(role, _)| roles.contains(&role)))
 }
 
@@ -229,12 +232,12 @@ pub(super) fn has_nodes(group: &Path) -> bool {
 
 /// Whether all data directories of a shard are empty. A new shard, which has only [`FIRST_NODE`], does not count.
 fn is_emptied(group: &Path) -> bool {
-    let is_empty = |folder: PathBuf| folder.read_dir().is_ok_and(|mut files| files.next().is_none());
-    nodes(group).all(|(_, folder)| is_empty(folder)) && nodes(group).any(|(name, _)| name != FIRST_NODE)
+    let is_empty = |directory: PathBuf| directory.read_dir().is_ok_and(|mut files| files.next().is_none());
+    nodes(group).all(|(_, directory)| is_empty(directory)) && nodes(group).any(|(name, _)| name != FIRST_NODE)
 }
 
 /// The names and paths of the subdirectories of `dir`.
-fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
+fn subdirectories(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let entries =
         std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
     entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
@@ -242,23 +245,26 @@ fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
 
 /// Detects lost membership files. Returns the data directory of a spare member slot if no membership change is recorded
 /// and one of the initial nodes has no data directory.
-fn forgotten(group: &Deployment) -> Option<PathBuf> {
+fn unrecorded_member(group: &Deployment) -> Option<PathBuf> {
     let layout = group.layout();
-    let folders = |spare: bool| {
+    let directories = |spare: bool| {
         let nodes = (0..layout.nodes()).map(NodeIndex).filter(move |node| group.is_spare(*node) == spare);
-        nodes.filter_map(|node| Some(group.node_dir(layout.seat(node)?)))
+        nodes.filter_map(|node| Some(group.node_dir(layout.position(node)?)))
     };
-    let begins =
-        group.directory().ok()?.changes().is_empty() && folders(false).any(|folder| !folder.exists());
-    folders(true).find(|folder| begins && folder.exists())
+    let is_initial = group.directory().ok()?.changes().is_empty()
+        && directories(false).any(|directory| !directory.exists());
+    directories(true).find(|directory| is_initial && directory.exists())
 }
 
 /// Checks that the directories with node data are exactly those of the store's shards.
 fn check_shard_dirs(dir: &Path, args: &Kv) -> Result<()> {
     let groups: Vec<PathBuf> = deployments(args).into_iter().map(|group| group.data_dir).collect();
-    let numbered = folders(dir).filter(|(name, _)| name.parse::<u32>().is_ok()).map(|(_, group)| group);
-    let mut folders = [dir.to_owned()].into_iter().chain(numbered);
-    let why = if let Some(other) = folders.find(|folder| has_nodes(folder) && !groups.contains(folder)) {
+    let numbered =
+        subdirectories(dir).filter(|(name, _)| name.parse::<u32>().is_ok()).map(|(_, group)| group);
+    let mut directories = [dir.to_owned()].into_iter().chain(numbered);
+    let why = if let Some(other) =
+        directories.find(|directory| has_nodes(directory) && !groups.contains(directory))
+    {
         format!(
             "{} contains a shard that a store with `{}` does not have\n  help: write the store's original `--shards` into {}",
             other.display(),
@@ -273,7 +279,7 @@ fn check_shard_dirs(dir: &Path, args: &Kv) -> Result<()> {
              with no keys",
             gone.display()
         )
-    } else if let Some(joined) = deployments(args).iter().find_map(forgotten) {
+    } else if let Some(joined) = deployments(args).iter().find_map(unrecorded_member) {
         format!(
             "{} belongs to a node that joined later, but no `*.directory` file next to it records that: the \
              original nodes would restart without the keys\n  \
@@ -283,7 +289,7 @@ fn check_shard_dirs(dir: &Path, args: &Kv) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(CommandError::failure(why))
+    Err(anyhow!(why))
 }
 
 /// The options that cannot change after a store is created.
@@ -297,18 +303,18 @@ pub(super) fn options(args: &Kv) -> String {
 ///
 /// With a different number of nodes, two majorities might not intersect. The member slots cannot change either, and a
 /// shard must not silently restart with empty state.
-pub(super) fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
+pub(super) fn check_options(dir: &Path, args: &Kv) -> Result<Kv> {
     let mut args = args.clone();
     if let Some(known) = stored_options(dir)? {
         if options(&known) != options(&args) {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "{} was created by `anabranch kv {}`\n  help: start it with those options, or choose another --dir",
                 dir.display(),
                 options(&known)
             )));
         }
         if args.spare > known.spare {
-            return Err(CommandError::usage(format!(
+            return Err(usage(format!(
                 "{} was created with `--spare {}`, which cannot be increased\n  \
                  help: for more member slots, run `anabranch kv backup`, then `restore` into a new store",
                 dir.display(),

@@ -4,9 +4,10 @@
 //! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. The gateway has
 //! `pid.gateway`. A host needs only a shell with the usual tools, and `flock`.
 
-use crate::exit::{CommandError, Result};
+use crate::exit::{Result, usage};
 use crate::target::bundle::{Bundle, PRIVATE, STORAGE_TLS};
 use crate::target::{Host, Instance, Site, gateway, update};
+use anyhow::{Context, anyhow, bail};
 use std::fs::{DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Write};
@@ -81,7 +82,7 @@ impl<'a> Remote<'a> {
     pub fn new(site: &'a Site<'a>, host: Host) -> Remote<'a> {
         let name = site.installation.name.as_ref().unwrap_or(&site.deployment.name);
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
-        let outdated = site.instances.iter().filter(|instance| !host.share(instance).is_empty()).collect();
+        let outdated = site.instances.iter().filter(|instance| !host.nodes_of(instance).is_empty()).collect();
         let sockets = PathBuf::from(format!("/tmp/anabranch-ssh-{:x}", RandomState::new().hash_one(0)));
         Remote {
             site,
@@ -104,38 +105,35 @@ impl<'a> Remote<'a> {
     /// Locks the directory for as long as this value lives. Another command would overwrite the uploaded files.
     pub fn lock(&mut self) -> Result<()> {
         let (name, directory) = (&self.host.name, &self.directory);
-        let failed =
-            |error: std::io::Error| CommandError::failure(format!("{name}: the SSH command failed: {error}"));
+        let failed = || format!("{name}: the SSH command failed");
         let mut child =
-            self.command("sh")?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
+            self.command("sh")?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().with_context(failed)?;
         // The lock of an interrupted command is released a moment later.
         let script = format!(
             "cd; umask 077; mkdir -p {directory} && exec 9>{directory}/lock && for _ in 1 2 3 4 5; do \
              if flock -n 9; then echo locked; exec cat; fi; sleep 1; done; echo busy; exit\n"
         );
-        child.stdin.as_mut().expect("it is piped").write_all(script.as_bytes()).map_err(failed)?;
+        child.stdin.as_mut().expect("it is piped").write_all(script.as_bytes()).with_context(failed)?;
         let mut lines =
             BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(|line| line.ok());
-        let said = lines.find(|line| ["locked", "busy"].contains(&&**line));
+        let output = lines.find(|line| ["locked", "busy"].contains(&&**line));
         self.lock = Some(child);
-        let why = match said.as_deref() {
+        let why = match output.as_deref() {
             Some("locked") => return Ok(()),
             Some(_) => "another `deploy` or `rescale` is using it\n  help: wait until that has finished",
             None => "see above",
         };
-        Err(CommandError::failure(format!(
-            "{name}: {directory} cannot be locked, so nothing was changed: {why}"
-        )))
+        Err(anyhow!("{name}: {directory} cannot be locked, so nothing was changed: {why}"))
     }
 
     /// Fails if the uploaded program would not start on the data.
     pub fn check_data(&self) -> Result<()> {
-        let said = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
-        match said.lines().any(|line| line == "failed") {
-            true => Err(CommandError::failure(format!(
+        let output = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
+        match output.lines().any(|line| line == "failed") {
+            true => Err(anyhow!(
                 "the new version would not start on {}, so no node was stopped; see above",
                 self.host.name
-            ))),
+            )),
             false => Ok(()),
         }
     }
@@ -164,14 +162,14 @@ impl<'a> Remote<'a> {
             )
         };
         put("program", Input::File(&self.site.program))?;
-        let said = self
+        let output = self
             .script("chmod 700 program.new\n./program.new --version || { rm program.new; echo failed; }")?;
-        if said.lines().any(|line| line == "failed") {
-            return Err(CommandError::failure(format!(
+        if output.lines().any(|line| line == "failed") {
+            bail!(
                 "the program does not run on {}, so no node was stopped; see above\n  \
                  help: build it for that host's processor and C library",
                 self.host.name
-            )));
+            );
         }
         for (name, text) in &bundle.texts {
             put(name, Input::Text(text))?;
@@ -185,7 +183,7 @@ impl<'a> Remote<'a> {
             own.secrets.iter().try_for_each(|(name, path)| put(name, Input::File(path)).map(drop))?;
         }
         // On a new host, the uploaded deployment file cannot be read without the settings of the log service.
-        let said = self.script(&format!(
+        let output = self.script(&format!(
             r#"{REFUSE_SINGLE_SUPERVISOR}
             {then}
             for new in storage.toml.new {STORAGE_TLS}/*.new keys/*.new; do
@@ -197,9 +195,10 @@ impl<'a> Remote<'a> {
                 if running "$file"; then echo "stamp=$(cat "stamp${{file#pid}}" 2>/dev/null)"; fi
             done"#,
         ))?;
-        self.is_used = said.lines().any(|line| line == "used");
-        self.had_gateway = said.lines().any(|line| line == "gateway");
-        self.stamps = said.lines().filter_map(|line| line.strip_prefix("stamp=")).map(String::from).collect();
+        self.is_used = output.lines().any(|line| line == "used");
+        self.had_gateway = output.lines().any(|line| line == "gateway");
+        self.stamps =
+            output.lines().filter_map(|line| line.strip_prefix("stamp=")).map(String::from).collect();
         Ok(())
     }
 
@@ -230,7 +229,8 @@ impl<'a> Remote<'a> {
     pub fn start(&self, instances: &[&Instance]) -> Result<()> {
         let mut script = INSTALL.to_string();
         for instance in instances {
-            let (name, nodes) = (&instance.name, self.site.node_names(&self.host.share(instance)).join(" "));
+            let (name, nodes) =
+                (&instance.name, self.site.node_names(&self.host.nodes_of(instance)).join(" "));
             script += &format!(
                 "\nif ! running pid.{name}; then\necho {} >stamp.{name}\nnohup ./program deploy deployment.toml {nodes} </dev/null >>log 2>&1 &\necho $! >pid.{name}\nfi",
                 update::stamp(self.site)
@@ -264,8 +264,7 @@ impl<'a> Remote<'a> {
     /// The SSH command that runs `command` on the host.
     pub fn command(&self, command: &str) -> Result<Command> {
         let mut words = self.site.args.ssh.split_whitespace();
-        let mut ssh =
-            Command::new(words.next().ok_or_else(|| CommandError::usage("`--ssh` names no program"))?);
+        let mut ssh = Command::new(words.next().ok_or_else(|| usage("`--ssh` names no program"))?);
         ssh.args(words);
         // The user's options come first, and so take precedence.
         if Path::new(ssh.get_program()).ends_with("ssh") {
@@ -278,7 +277,7 @@ impl<'a> Remote<'a> {
 
     /// Runs a command on the host, and returns its output.
     fn run(&self, command: &str, input: Input<'_>) -> Result<String> {
-        let failed = |why: String| CommandError::failure(format!("{}: {why}", self.host.name));
+        let failed = |why: String| anyhow!("{}: {why}", self.host.name);
         let mut ssh = self.command(command)?;
         let program = ssh.stdout(Stdio::piped()).get_program().to_string_lossy().into_owned();
         ssh.stdin(match input {
