@@ -40,19 +40,19 @@
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Cone, CrossingKind, Sides, Violation, units};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Decoupling, Shown};
+use crate::decouple::{Carries, Method, Shown};
 use crate::verdict::{Assumption, Outcome};
 use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RuleId, Version};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "asymmetric";
 
-const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::HeldUnits, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::HeldUnits, argue };
 
 /// Splits off a part, and makes the upstream part wait for the downstream part. [`Cut::general`] allows an upstream
 /// part that deletes, replaces or negates.
 pub fn asymmetric(p: &Protocol, cut: &Cut) -> Outcome {
-    HOW.split(p, cut)
+    METHOD.split(p, cut)
 }
 
 fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Violation> {

@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// All rules of a head that is local to the role (a table, view, event or state machine) move together. Rules that send
 /// a message or a response may be picked individually. Timers, messages, requests and unwritten relations move too, if
 /// only moved rules read them.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Cut {
     /// The role to split, which may itself be a part.
     pub role: String,
@@ -25,7 +25,7 @@ pub struct Cut {
 }
 
 /// A head whose rules move: `decide` (all of them) or `decide#1` (the second one, in the order of the protocol).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Moved {
     /// The name of the relation. For responses, the request's name; for a whole state machine, the machine's name.
     pub head: String,
@@ -65,18 +65,12 @@ impl fmt::Display for Moved {
 }
 
 /// The error for a string that is not a valid rule head.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("`{0}` is not a rule head: write a relation's name, or `name#1` for its second rule")]
 pub struct BadHead(
     /// The text.
     pub String,
 );
-
-impl fmt::Display for BadHead {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is not a rule head: write a relation's name, or `name#1` for its second rule", self.0)
-    }
-}
-impl std::error::Error for BadHead {}
 
 impl FromStr for Moved {
     type Err = BadHead;

@@ -13,36 +13,73 @@ use anabranch_lang::ir::{Head, Protocol, RelId, RoleId, RuleId};
 use petgraph::unionfind::UnionFind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A decoupling: applies a cut, or refuses it.
-pub type Decoupling = fn(&Protocol, &Cut) -> Outcome;
-
-/// The name, function and cost of each decoupling, cheapest to deploy first. Plan files, `explain`, the plan search and
-/// the campaigns all use this list, so a new decoupling only needs an entry here.
-pub const DECOUPLINGS: &[(&str, Decoupling, Costs)] = &[
-    (crate::independent::NAME, crate::independent::independent, Costs::Nothing),
-    (crate::functional::NAME, crate::functional::functional, Costs::Nothing),
-    (crate::monotone::NAME, crate::monotone::monotone, Costs::Nothing),
-    (crate::echo::NAME, crate::echo::echo, Costs::Nothing),
-    (crate::in_order::NAME, crate::in_order::in_order, Costs::Nothing),
-    (crate::state_machine::NAME, crate::state_machine::state_machine, Costs::Partitions),
-    (crate::asymmetric::NAME, crate::asymmetric::asymmetric, Costs::Time),
-];
-
-/// What a decoupling costs, beyond the messages that cross.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Costs {
-    /// Nothing.
-    Nothing,
-    /// The stream confines the part to one node, unless both parts are partitioned in the same way.
-    Partitions,
-    /// Responses wait for an acknowledgement. Only the author of a plan may choose this, and may also set
-    /// [`Cut::general`].
-    Time,
+/// A rewrite that splits a role in two. Plan files, `explain`, the plan search and the campaigns all use this type.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Decoupling {
+    /// See [`mod@crate::independent`].
+    Independent,
+    /// See [`mod@crate::functional`].
+    Functional,
+    /// See [`mod@crate::monotone`].
+    Monotone,
+    /// See [`mod@crate::echo`].
+    Echo,
+    /// See [`mod@crate::in_order`].
+    InOrder,
+    /// See [`mod@crate::state_machine`].
+    StateMachine,
+    /// See [`mod@crate::asymmetric`].
+    Asymmetric,
 }
 
-/// The entry of [`DECOUPLINGS`] with this name.
-pub fn named(name: &str) -> Option<&'static (&'static str, Decoupling, Costs)> {
-    DECOUPLINGS.iter().find(|(known, ..)| *known == name)
+impl Decoupling {
+    /// All decouplings, the cheapest to deploy first.
+    pub const ALL: [Decoupling; 7] = [
+        Decoupling::Independent,
+        Decoupling::Functional,
+        Decoupling::Monotone,
+        Decoupling::Echo,
+        Decoupling::InOrder,
+        Decoupling::StateMachine,
+        Decoupling::Asymmetric,
+    ];
+
+    /// The decoupling that plans call `name`.
+    pub fn named(name: &str) -> Option<Decoupling> {
+        Decoupling::ALL.into_iter().find(|decoupling| decoupling.name() == name)
+    }
+
+    /// Its name in plans and precondition items.
+    pub fn name(self) -> &'static str {
+        match self {
+            Decoupling::Independent => crate::independent::NAME,
+            Decoupling::Functional => crate::functional::NAME,
+            Decoupling::Monotone => crate::monotone::NAME,
+            Decoupling::Echo => crate::echo::NAME,
+            Decoupling::InOrder => crate::in_order::NAME,
+            Decoupling::StateMachine => crate::state_machine::NAME,
+            Decoupling::Asymmetric => crate::asymmetric::NAME,
+        }
+    }
+
+    /// Applies it to a cut, or refuses the cut.
+    pub fn apply(self, p: &Protocol, cut: &Cut) -> Outcome {
+        match self {
+            Decoupling::Independent => crate::independent(p, cut),
+            Decoupling::Functional => crate::functional(p, cut),
+            Decoupling::Monotone => crate::monotone(p, cut),
+            Decoupling::Echo => crate::echo(p, cut),
+            Decoupling::InOrder => crate::in_order(p, cut),
+            Decoupling::StateMachine => crate::state_machine(p, cut),
+            Decoupling::Asymmetric => crate::asymmetric(p, cut),
+        }
+    }
+
+    /// Whether responses then wait for an acknowledgement. Only the author of a plan may choose such a decoupling, and
+    /// may also set [`Cut::general`].
+    pub fn delays_responses(self) -> bool {
+        self == Decoupling::Asymmetric
+    }
 }
 
 /// A cut, with the verdict of each decoupling.
@@ -50,21 +87,21 @@ pub fn named(name: &str) -> Option<&'static (&'static str, Decoupling, Costs)> {
 pub struct Explained {
     /// The cut, with a generated name for the part.
     pub cut: Cut,
-    /// By decoupling, in the order of [`DECOUPLINGS`].
-    pub verdicts: Vec<(&'static str, Outcome)>,
+    /// By decoupling, in the order of [`Decoupling::ALL`].
+    pub verdicts: Vec<(Decoupling, Outcome)>,
 }
 
 impl Explained {
     /// The first decoupling that accepts the cut.
-    pub fn fires(&self) -> Option<(&'static str, &crate::Rewritten)> {
-        self.verdicts.iter().find_map(|(name, outcome)| Some((*name, outcome.as_ref().ok()?)))
+    pub fn fires(&self) -> Option<(Decoupling, &crate::Rewritten)> {
+        self.verdicts.iter().find_map(|(decoupling, outcome)| Some((*decoupling, outcome.as_ref().ok()?)))
     }
 }
 
 /// Tries every decoupling on each candidate cut of a role.
 pub fn explain_role(p: &Protocol, role: &str) -> Vec<Explained> {
     let explain = |cut: Cut| {
-        let verdicts = DECOUPLINGS.iter().map(|(name, f, _)| (*name, f(p, &cut))).collect();
+        let verdicts = Decoupling::ALL.map(|decoupling| (decoupling, decoupling.apply(p, &cut))).to_vec();
         Explained { cut, verdicts }
     };
     cuts(p, role).into_iter().map(explain).collect()

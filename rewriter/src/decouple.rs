@@ -8,9 +8,8 @@ use crate::verdict::{Assumption, Evidence, Item, Justification, Outcome, Rewritt
 use anabranch_lang::ir::{Hole, Pattern, Protocol, Rule, RuleId};
 use std::collections::BTreeSet;
 
-/// A way to split a role in two. Each has its own file, with its soundness argument. [`crate::cuts::DECOUPLINGS`] lists
-/// them.
-pub(crate) struct Decoupling {
+/// The implementation of a [`Decoupling`](crate::Decoupling). Each has its own file, with its soundness argument.
+pub(crate) struct Method {
     /// Its name in precondition items and plans.
     pub name: &'static str,
     /// How facts cross the split.
@@ -49,7 +48,7 @@ impl Shown {
     }
 }
 
-impl Decoupling {
+impl Method {
     /// Splits off a part.
     pub fn split(&self, p: &Protocol, cut: &Cut) -> Outcome {
         self.carried_out(p, cut).map_err(|why| why.refuse(self.name))

@@ -119,8 +119,10 @@ impl Dependencies {
             if read.mode == Mode::Positive || equation.fills(p, read.rel, &read.wild) {
                 let value = value(p, closure, read.rel, &read.columns, &equation.equal);
                 let name = &p.relation(read.rel).name;
-                let reason = if equation.is_argument() { "the `Req` in" } else { "every row of" };
-                closure.state(read.columns[equation.column], value, &format!("{reason} `{name}`"));
+                let source = if equation.is_argument() { "the `Req` in" } else { "every row of" };
+                let reason = format!("{source} `{name}`");
+                closure.state(read.columns[equation.column], value, &reason);
+                closure.row_equations.extend((!equation.is_argument()).then_some(reason));
             }
         }
     }

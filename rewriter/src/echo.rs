@@ -23,7 +23,7 @@
 use crate::analysis::rust::may_stop;
 use crate::analysis::{Cone, CrossingKind, Sides, Violation, cone, echo as echoing};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Decoupling, Shown};
+use crate::decouple::{Carries, Method, Shown};
 use crate::obligations::prompt;
 use crate::verdict::{Assumption, Outcome};
 use anabranch_lang::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
@@ -32,11 +32,11 @@ use std::collections::BTreeSet;
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "echo";
 
-const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: true }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, argue };
 
 /// Splits off a part that receives only the crossing facts, and responses to its own messages.
 pub fn echo(p: &Protocol, cut: &Cut) -> Outcome {
-    HOW.split(p, cut)
+    METHOD.split(p, cut)
 }
 
 fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {

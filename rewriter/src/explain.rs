@@ -10,12 +10,11 @@ pub use alternatives::{Alternative, alternatives, alternatives_text};
 pub use table::table;
 
 use crate::analysis::arguments::sent_by_clients;
-use crate::cuts::{self, Costs, DECOUPLINGS};
 use crate::plan::profile::is_skewed;
 use crate::plan::traffic::Traffic;
-use crate::plan::{Plan, Rewrite, Step, apply_rewrite, file};
+use crate::plan::{Rewrite, apply_rewrite, file};
 use crate::routing::is_input;
-use crate::{Cut, Item, Justification, Naming, Refusal, carry, cohash, functional, monotone};
+use crate::{Cut, Decoupling, Item, Justification, Naming, Refusal, carry, cohash, cuts, partial};
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::query;
 use anabranch_lang::ir::{Head, Hole, Protocol, Relation, RelationKind, Role, RoleId, Rule, Version};
@@ -94,24 +93,32 @@ impl RewriteOption {
     /// The steps to write into a plan.
     pub fn step(&self) -> String {
         let all = self.before.iter().chain([&self.rewrite]);
-        let steps = all.map(|rewrite| Step { rewrite: rewrite.clone(), place: 0..0 }).collect();
-        let text = file::write(&Plan { steps, name: "scaled".into(), ..Plan::default() });
-        text.split_once("\n\n").map_or(String::new(), |(_, step)| step.to_owned())
+        Vec::from_iter(all.map(file::write_step)).join("\n")
+    }
+
+    /// Whether it moves single rules of a head, which its title writes as `name#0`.
+    pub fn moves_single_rules(&self) -> bool {
+        matches!(&self.rewrite, Rewrite::Split(_, cut) if cut.heads.iter().any(|moved| moved.rule.is_some()))
     }
 
     /// Whether it partitions the role, rather than splitting it.
     pub fn partitions(&self) -> bool {
-        matches!(self.rewrite, Rewrite::Cohash { .. } | Rewrite::Partial { .. })
+        self.rewrite.is_partitioning()
     }
 
     /// Whether the rewrite pays off by itself: it reduces a node's work, and makes no response wait.
     pub fn relieves(&self) -> bool {
-        let costs = cuts::named(self.rewrite.name()).map_or(Costs::Nothing, |(.., costs)| *costs);
+        let decoupling = match self.rewrite {
+            Rewrite::Split(decoupling, _) => Some(decoupling),
+            _ => None,
+        };
         match self.gain {
             Some(Gain::Keys { .. }) => true,
             // The executor's ordered steps may be what prevents partitioning the remaining part.
-            Some(Gain::Part { .. }) if self.rewrite.name() == crate::in_order::NAME => true,
-            Some(Gain::Part { relieves, .. }) => relieves > 0 && costs != Costs::Time,
+            Some(Gain::Part { .. }) if decoupling == Some(Decoupling::InOrder) => true,
+            Some(Gain::Part { relieves, .. }) => {
+                relieves > 0 && !decoupling.is_some_and(Decoupling::delays_responses)
+            }
             None => false,
         }
     }
@@ -152,7 +159,7 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
     ways.sort_by_key(
         |way| matches!(&way.rewrite, Rewrite::Partial { key, .. } if is_only_request_id(p, role, key)),
     );
-    if !ways.iter().any(|way| way.rewrite.name() == cohash::NAME && way.verdict.is_ok()) {
+    if !ways.iter().any(|way| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok()) {
         // `carry` costs less than a sequencer.
         ways.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
     }
@@ -181,19 +188,19 @@ fn split_way(
     let titled = |name: &str| format!("{name}: split {} off {}", moved.join(", "), cut.role);
     let gain = |relieves: i64, after: &Protocol| Some(part(p, role, traffic, cut, relieves, after));
     let (mut told, mut also): (Option<RewriteOption>, Vec<Item>) = (None, Vec::new());
-    for (name, _, costs) in DECOUPLINGS {
-        let (rewrite, title) = (Rewrite::Split(name, cut.clone()), titled(name));
+    for decoupling in Decoupling::ALL {
+        let (rewrite, title) = (Rewrite::Split(decoupling, cut.clone()), titled(decoupling.name()));
         match apply_rewrite(p, &rewrite) {
             Ok(done) => {
                 // `general` is an assumption, so it is proposed only where it is needed.
-                let plain = Rewrite::Split(name, Cut { general: false, ..cut.clone() });
-                let needless = *costs != Costs::Time || apply_rewrite(p, &plain).is_ok();
+                let plain = Rewrite::Split(decoupling, Cut { general: false, ..cut.clone() });
+                let needless = !decoupling.delays_responses() || apply_rewrite(p, &plain).is_ok();
                 let rewrite = if needless { plain } else { rewrite };
                 let gain = gain(traffic.saving(cut), &done.protocol);
                 let verdict = Ok(done.justification);
                 return Some(RewriteOption { rewrite, before: None, title, verdict, also: Vec::new(), gain });
             }
-            Err(refusal) if *name == monotone::NAME => {
+            Err(refusal) if decoupling == Decoupling::Monotone => {
                 let verdict = Err(refusal);
                 told = Some(RewriteOption {
                     rewrite,
@@ -205,14 +212,14 @@ fn split_way(
                 });
             }
             // Few programs have an in-order executor, so this refusal is not informative.
-            Err(_) if *name == crate::in_order::NAME => {}
+            Err(_) if decoupling == Decoupling::InOrder => {}
             Err(refusal) => also.push(refusal.item),
         }
     }
     // A sending rule may be able to move if its contents are first computed into an event.
     if let Some((naming, named)) = named(p, names, cut) {
         let relieves = Traffic::of(&named).saving(cut);
-        let rewrite = Rewrite::Split(functional::NAME, cut.clone());
+        let rewrite = Rewrite::Split(Decoupling::Functional, cut.clone());
         if relieves > 0
             && let Ok(done) = apply_rewrite(&named, &rewrite)
         {
@@ -326,7 +333,7 @@ pub(crate) fn is_only_request_id(p: &Protocol, role: RoleId, key: &str) -> bool 
 /// Tries a key with `carry`.
 fn carried(p: &Protocol, role: RoleId, key: &str) -> RewriteOption {
     let (name, all) = (&p.role(role).name, rules(p, role));
-    let rewrite = carry::step(name, key, Default::default());
+    let rewrite = Rewrite::carry(name, key);
     let verdict = apply_rewrite(p, &rewrite).map(|done| done.justification);
     let gain = verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
     let title = format!("partition {name} by {key}, carrying rows between two keys");
@@ -352,7 +359,8 @@ fn is_needless(way: &RewriteOption) -> bool {
 /// The number of rules that a sequencer runs: its own, and the sealed rules that send.
 fn led(p: &Protocol, justification: &Justification) -> usize {
     let led = justification.established.iter().flat_map(|e| {
-        let (own, sealed) = (e.item.to_string() == "partial.independent", e.item.rewrite == "sealing");
+        let (own, sealed) =
+            (e.item == Item { rewrite: partial::NAME, name: "independent" }, e.item.rewrite == "sealing");
         e.rules.iter().filter(move |id| own || sealed && sends(&p.rules[id.index()]))
     });
     led.collect::<BTreeSet<_>>().len()
@@ -416,8 +424,10 @@ pub struct Obstacle {
     pub whole: bool,
     /// The partitionings that it rules out, by title.
     pub keys: Vec<String>,
+    /// The keys of those partitionings that have a sequencer.
+    sequenced_keys: Vec<String>,
     /// The splits that it prevents, each as the heads that would move.
-    pub splits: Vec<String>,
+    pub splits: Vec<HeadList>,
 }
 
 impl Obstacle {
@@ -435,8 +445,7 @@ impl Obstacle {
         } else {
             // Different rules of one head have the same name here.
             let mut seen = BTreeSet::new();
-            let is_other = |heads: &&'_ String| seen.insert(heads.split(" and ").next().map(String::from));
-            let splits: Vec<&String> = self.splits.iter().filter(is_other).collect();
+            let splits = Vec::from_iter(self.splits.iter().filter(|heads| seen.insert(heads.shown.clone())));
             out.extend(splits.iter().take(named).map(|heads| format!("splitting off just {heads}")));
             out.extend((splits.len() > named).then(|| format!("{} other splits", splits.len() - named)));
         }
@@ -451,12 +460,11 @@ impl Refusal {
     /// A warning to show with the advice. Following advice edits the rules, and no check compares that edit with the
     /// original.
     pub fn caution(&self) -> Option<&'static str> {
-        let help = self.diagnostic.help.as_deref()?;
         let keeps_behaviour = matches!(
             self.item.name,
             "key" | "types" | "cut" | "needless" | "divided" | "checks" | "bug" | "keyed" | "whole"
         );
-        (!keeps_behaviour && !help.contains("change behaviour") && !help.contains("changes behaviour"))
+        (self.diagnostic.help.is_some() && !keeps_behaviour && !self.help_warns)
             .then_some("this edit may change behaviour: compare the result with `verify --against`")
     }
 }
@@ -490,7 +498,9 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             sequenced.filter(|way| !is_needless(way) && ways.iter().all(|other| other.title != way.title)),
         );
     }
-    let plainly = |way: &RewriteOption| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok();
+    let plainly = |way: &RewriteOption| {
+        matches!(way.rewrite, Rewrite::Cohash { .. } | Rewrite::Carry { .. }) && way.verdict.is_ok()
+    };
     if !partitioned && obstacles.is_empty() && !ways.iter().any(plainly) {
         // A small edit may make the sequencer unnecessary.
         let near = cohash::near(p, role, key);
@@ -510,7 +520,8 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         }
     }
     let splits = |way: &RewriteOption, cut: &Cut| {
-        way.verdict.is_ok() && matches!(&way.rewrite, Rewrite::Split(_, other) if heads(other) == heads(cut))
+        way.verdict.is_ok()
+            && matches!(&way.rewrite, Rewrite::Split(_, other) if HeadList::of(other) == HeadList::of(cut))
     };
     for way in &ways {
         let Err(refusal) = &way.verdict else { continue };
@@ -519,31 +530,35 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             // A cut that separates the rules of one head was a bad candidate, and says nothing about the program.
             Rewrite::Split(_, cut)
                 if refusal.item.name == "heads" || ways.iter().any(|way| splits(way, cut)) => {}
-            Rewrite::Split(_, cut) => obstacle.splits.push(heads(cut)),
+            Rewrite::Split(_, cut) => obstacle.splits.push(HeadList::of(cut)),
+            Rewrite::Partial { key, .. } => {
+                obstacle.keys.push(way.title.clone());
+                obstacle.sequenced_keys.push(key.clone());
+            }
             _ => obstacle.keys.push(way.title.clone()),
         }
     }
     obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty() && key.is_none());
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
     // Without a key that clients send, state that all inputs share is the purpose of the role.
-    let is_keyless = |o: &&mut Obstacle| {
-        o.whole && o.refusal.diagnostic.labels.iter().any(|(_, text)| text == cohash::check::KEYLESS)
-    };
     if !ways.iter().any(|way| way.partitions() && way.verdict.is_ok())
         && sent_by_clients(p, role).is_empty()
-        && let Some(shared) = obstacles.iter_mut().find(is_keyless)
+        && let Some(at) = obstacles.iter().position(|o| o.whole && o.refusal.is_keyless)
     {
-        shared.refusal.diagnostic.help = Some(UNDIVIDED.into());
-        obstacles.retain(|o| !o.whole || o.refusal.diagnostic.help.as_deref() == Some(UNDIVIDED));
+        let mut shared = obstacles.remove(at);
+        (shared.refusal.diagnostic.help, shared.refusal.help_warns) = (Some(UNDIVIDED.into()), true);
+        obstacles.retain(|o| !o.whole);
+        obstacles.insert(0, shared);
         tried = None;
     }
-    for diagnostic in obstacles.iter_mut().map(|o| &mut o.refusal.diagnostic) {
+    for Refusal { diagnostic, help_warns, .. } in obstacles.iter_mut().map(|o| &mut o.refusal) {
         // All rules of a library module have the source location of the module's name, and users cannot edit them.
         let name = diagnostic.primary.0.source_text().unwrap_or_default();
         if LIBRARY.iter().any(|(module, _)| *module == name) && p.relations.iter().all(|r| r.name != name) {
             // The cause may be a rule of the user's.
             let is_own =
                 diagnostic.labels.iter().any(|(at, _)| at.start().line != diagnostic.primary.0.start().line);
+            *help_warns &= is_own;
             let first =
                 diagnostic.help.take().filter(|_| is_own).map_or(String::new(), |help| help + "; or, as ");
             diagnostic.help = Some(
@@ -611,6 +626,7 @@ fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal, whole: bool) -> &
             places: Vec::new(),
             whole: false,
             keys: Vec::new(),
+            sequenced_keys: Vec::new(),
             splits: Vec::new(),
         });
         all.len() - 1
@@ -623,17 +639,33 @@ fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal, whole: bool) -> &
 }
 
 /// The heads that a cut moves, as a short list.
-fn heads(cut: &Cut) -> String {
-    const SHOWN: usize = 4;
-    let mut names: Vec<String> = Vec::new();
-    for head in &cut.heads {
-        let name = format!("`{}`", head.head);
-        if !names.contains(&name) {
-            names.push(name);
+#[derive(PartialEq, Eq, Debug)]
+pub struct HeadList {
+    /// The first few names, each in backticks.
+    shown: Vec<String>,
+    /// The number of further names.
+    more: usize,
+}
+
+impl HeadList {
+    fn of(cut: &Cut) -> HeadList {
+        const SHOWN: usize = 4;
+        let mut shown: Vec<String> = Vec::new();
+        for head in &cut.heads {
+            let name = format!("`{}`", head.head);
+            if !shown.contains(&name) {
+                shown.push(name);
+            }
         }
+        let more = shown.len().saturating_sub(SHOWN);
+        shown.truncate(SHOWN);
+        HeadList { shown, more }
     }
-    let more = names.len().saturating_sub(SHOWN);
-    names.truncate(SHOWN);
-    let shown = names.join(", ");
-    if more == 0 { shown } else { format!("{shown} and {more} more") }
+}
+
+impl fmt::Display for HeadList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown.join(", "))?;
+        if self.more > 0 { write!(f, " and {} more", self.more) } else { Ok(()) }
+    }
 }

@@ -20,18 +20,18 @@
 
 use crate::analysis::{Cone, Side, Sides, Violation, maps};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Decoupling, Shown};
+use crate::decouple::{Carries, Method, Shown};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "functional";
 
-const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: false }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: false }, argue };
 
 /// Splits off a part that maps each crossing fact.
 pub fn functional(p: &Protocol, cut: &Cut) -> Outcome {
-    HOW.split(p, cut)
+    METHOD.split(p, cut)
 }
 
 fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {

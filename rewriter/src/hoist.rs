@@ -21,7 +21,7 @@
 mod groups;
 
 use crate::analysis::{Violation, walk};
-use crate::cut::Cut;
+use crate::cut::Moved;
 use crate::keys::{is_untyped, takes_its_type};
 use crate::obligations::all_or_nothing;
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
@@ -35,9 +35,18 @@ use std::collections::BTreeSet;
 /// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "hoist";
 
-/// Hoists the arithmetic of the role's blocks that contain one of the cut's heads. The cut's `part` is not used.
-pub fn hoist(p: &Protocol, cut: &Cut) -> Outcome {
-    hoisted(p, cut).map_err(|why| why.refuse(NAME))
+/// The arguments of the rewrite.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Hoist {
+    /// The role that has the blocks.
+    pub role: String,
+    /// The heads that a later step will move.
+    pub heads: Vec<Moved>,
+}
+
+/// Hoists the arithmetic of the role's blocks that contain one of the step's heads.
+pub fn hoist(p: &Protocol, step: &Hoist) -> Outcome {
+    hoisted(p, step).map_err(|why| why.refuse(NAME))
 }
 
 /// The all-or-nothing blocks of a role in which a rule has this head.
@@ -50,10 +59,10 @@ pub(crate) fn blocks(p: &Protocol, role: &str, head: &str) -> BTreeSet<GroupId> 
     blocks.filter(|block| all_or_nothing(p, *block)).collect()
 }
 
-fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
-    let blocks: BTreeSet<GroupId> = cut.heads.iter().flat_map(|h| blocks(p, &cut.role, &h.head)).collect();
+fn hoisted(p: &Protocol, step: &Hoist) -> Result<Rewritten, Violation> {
+    let blocks: BTreeSet<GroupId> = step.heads.iter().flat_map(|h| blocks(p, &step.role, &h.head)).collect();
     if blocks.is_empty() {
-        let message = format!("no `on` block of `{}` with these heads has arithmetic to hoist", cut.role);
+        let message = format!("no `on` block of `{}` with these heads has arithmetic to hoist", step.role);
         return Err(Violation::new("cut", p.place, message).help("leave this step out"));
     }
     let (mut out, mut names) = (p.clone(), Names::of(p));
@@ -66,10 +75,8 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
             members.iter().flat_map(|rule| &rule.body).flat_map(walk::literal_vars).collect();
         for rule in &members {
             for guard in fallible_prefix_exprs(rule) {
-                if !cut.force {
-                    can_move(rule, guard)?;
-                    has_one_type(p, &members, guard)?;
-                }
+                can_move(rule, guard)?;
+                has_one_type(p, &members, guard)?;
                 if values.iter().all(|(known, _)| known.tokens != guard.tokens) {
                     let name = std::iter::repeat_with(|| names.declare("value"))
                         .find(|name| !variables.contains(&**name));
@@ -79,7 +86,7 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
         }
         out.rules.iter_mut().filter(|rule| is_member(rule)).for_each(|rule| bind(p, rule, &values));
     }
-    let heads: Vec<String> = cut.heads.iter().map(|head| format!("`{head}`")).collect();
+    let heads: Vec<String> = step.heads.iter().map(|head| format!("`{head}`")).collect();
     let evidence = Evidence {
         item: Item { rewrite: NAME, name: "unconditional" },
         because: "each calculation is evaluated for every match of its block's prefix".into(),
@@ -87,7 +94,7 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
     };
     let justification = Justification {
         tables: Vec::new(),
-        title: format!("hoist: {} calculates before the block of {}", cut.role, heads.join(", ")),
+        title: format!("hoist: {} calculates before the block of {}", step.role, heads.join(", ")),
         established: vec![evidence],
         assumptions: Vec::new(),
     };

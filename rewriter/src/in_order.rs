@@ -27,7 +27,7 @@ use crate::analysis::accumulate::Growing;
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Decoupling, Shown};
+use crate::decouple::{Carries, Method, Shown};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Atom, Head, Literal, Pattern, Protocol, RelId, RelationKind, RuleId, Version};
 use anabranch_lang::keys::{Keys, Span};
@@ -35,11 +35,11 @@ use anabranch_lang::keys::{Keys, Span};
 /// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "in_order";
 
-const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: true }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, argue };
 
 /// Splits off a part that executes the rows of a relation in the order of a cursor.
 pub fn in_order(p: &Protocol, cut: &Cut) -> Outcome {
-    HOW.split(p, cut)
+    METHOD.split(p, cut)
 }
 
 /// The view that joins the cursor with the entries.

@@ -17,18 +17,18 @@
 
 use crate::analysis::{Cone, Side, Sides, Violation};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Decoupling, Shown};
+use crate::decouple::{Carries, Method, Shown};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Protocol, RelationKind};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "independent";
 
-const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Nothing, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Nothing, argue };
 
 /// Splits off a part that shares nothing with the rest of its role.
 pub fn independent(p: &Protocol, cut: &Cut) -> Outcome {
-    HOW.split(p, cut)
+    METHOD.split(p, cut)
 }
 
 fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {

@@ -28,7 +28,7 @@
 //! Rewrites are not proved. Their preconditions are checked by machine, and each file argues in prose why they suffice.
 //! This crate runs nothing: `anabranch-verifier` compares a result with its original in a bounded scope.
 
-// `Against` is a large error type, but is built only once.
+// `Violation` is a large error type, but is built only once.
 #![allow(clippy::result_large_err)]
 
 #[doc(hidden)]
@@ -66,7 +66,7 @@ mod verdict;
 
 pub use asymmetric::asymmetric;
 pub use cut::{BadHead, Cut, Moved};
-pub use cuts::{Explained, cuts, explain_role};
+pub use cuts::{Decoupling, Explained, cuts, explain_role};
 pub use echo::echo;
 pub use functional::functional;
 pub use in_order::in_order;

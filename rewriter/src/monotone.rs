@@ -43,7 +43,7 @@ use crate::analysis::rust::may_stop;
 use crate::analysis::walk::Form;
 use crate::analysis::{Cone, CrossingKind, Sides, Violation, cone, maps, sides, walk};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Decoupling, Shown};
+use crate::decouple::{Carries, Method, Shown};
 use crate::functional;
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, Version};
@@ -53,11 +53,11 @@ use std::collections::BTreeMap;
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "monotone";
 
-const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: true }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, argue };
 
 /// Splits off a part that accumulates the crossing facts.
 pub fn monotone(p: &Protocol, cut: &Cut) -> Outcome {
-    HOW.split(p, cut)
+    METHOD.split(p, cut)
 }
 
 fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {

@@ -46,7 +46,7 @@ use std::collections::BTreeSet;
 pub const NAME: &str = "naming";
 
 /// The arguments of the rewrite.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Naming {
     /// The role.
     pub role: String,

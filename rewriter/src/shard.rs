@@ -21,19 +21,17 @@ mod columns;
 mod key;
 mod rows;
 
-pub use key::candidates;
+pub use key::{ShardKey, candidates};
 
-use crate::analysis::Violation;
-use crate::plan::Rewrite;
-use crate::{Assumption, Cut, Evidence, Item, Justification, Moved, Outcome, Rewritten};
-use anabranch_lang::expr::idents;
+use crate::analysis::{Violation, rust};
+use crate::{Assumption, Evidence, Item, Justification, Outcome, Rewritten};
+use anabranch_lang::expr;
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::visit::VisitMut;
 use anabranch_lang::ir::{
     Atom, Column, Expr, Pattern, Protocol, RelId, Relation, RelationKind, Routing, Tokens, query,
 };
 use key::Key;
-use std::collections::BTreeSet;
 
 /// The rewrite's name in plans.
 pub const NAME: &str = "shard";
@@ -41,33 +39,18 @@ pub const NAME: &str = "shard";
 const MEMBERSHIP: &str = "membership";
 
 /// The arguments of the rewrite.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Shard {
-    /// An argument of the requests, or `MACHINE.key` for the key that a state machine gives to its commands.
-    pub key: String,
+    /// What selects the shard of a request.
+    pub key: ShardKey,
     /// Requests without the key. They get the number of a shard as their last argument.
     pub per_shard: Vec<String>,
 }
 
 impl Shard {
     /// Shards by a key that all requests have.
-    pub fn by(key: &str) -> Shard {
+    pub fn by(key: impl Into<ShardKey>) -> Shard {
         Shard { key: key.into(), per_shard: Vec::new() }
-    }
-
-    /// The arguments of a step, if it is this rewrite.
-    pub fn of(step: &Rewrite) -> Option<Shard> {
-        let Rewrite::Split(NAME, cut) = step else { return None };
-        Some(Shard { key: cut.part.clone(), per_shard: cut.heads.iter().map(|h| h.head.clone()).collect() })
-    }
-}
-
-/// The step is a [`Rewrite::Split`] without a role, because a new variant would break programs that match on [`Rewrite`].
-impl From<Shard> for Rewrite {
-    fn from(Shard { key, per_shard }: Shard) -> Rewrite {
-        let heads = per_shard.into_iter().map(|head| Moved { head, rule: None }).collect();
-        Rewrite::Split(NAME, Cut { role: String::new(), part: key, heads, general: false, force: false })
     }
 }
 
@@ -179,16 +162,11 @@ fn is_whole(p: &Protocol) -> Result<(), Violation> {
         return refuse(message.place, format!("`{}` is `ordered`", message.name));
     }
     let reads_partition = |e: &&Expr| {
-        let mut words = BTreeSet::new();
-        idents(&e.tokens.0, &mut words);
-        let text = e.tokens.0.to_string();
-        let calls =
-            |method: &str| p.roles.iter().any(|role| text.contains(&format!("{} . {method} (", role.name)));
-        let is_variable = |free: &anabranch_lang::expr::Free| free.ident == "partition";
-        words.contains("partition")
-            && syn::parse2(e.tokens.0.clone())
-                .ok()
-                .is_none_or(|e| anabranch_lang::expr::free(&e).iter().any(is_variable))
+        let tokens = e.tokens.stream();
+        let has_variable =
+            |parsed: &syn::Expr| expr::free(parsed).iter().any(|free| free.ident == "partition");
+        let calls = |method| p.roles.iter().any(|role| rust::calls_method(tokens, &role.name, method));
+        rust::words(tokens).contains("partition") && e.tokens.expr().is_none_or(has_variable)
             || calls("partitions")
             || calls("partition_of")
     };

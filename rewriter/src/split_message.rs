@@ -19,14 +19,13 @@
 //! **Argument.** Each message is still sent as often as before, under one of two names. The readers that no longer see it did not
 //! match it.
 
+use crate::Moved;
 use crate::analysis::{Violation, rust, walk};
 use crate::obligations::Effects;
-use crate::plan::Rewrite;
 use crate::routing::{closed, spaced};
 use crate::split::{finish, plain};
 use crate::typed_literals::with_type;
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
-use crate::{Cut, Moved};
 use anabranch_lang::effects::guards::{COLUMN, Comparison, Guards};
 use anabranch_lang::expr;
 use anabranch_lang::fresh::Names;
@@ -42,8 +41,7 @@ use std::collections::BTreeSet;
 pub const NAME: &str = "split_message";
 
 /// The arguments of the step.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SplitMessage {
     /// The role that receives the message.
     pub role: String,
@@ -59,21 +57,6 @@ impl SplitMessage {
     /// Lets the rules with these heads read the new message `into`.
     pub fn new(role: &str, message: &str, into: &str, heads: Vec<Moved>) -> SplitMessage {
         SplitMessage { role: role.into(), message: message.into(), into: into.into(), heads }
-    }
-
-    /// The arguments of a plan's step, if it is this rewrite.
-    pub fn of(rewrite: &Rewrite) -> Option<SplitMessage> {
-        let Rewrite::Split(NAME, cut) = rewrite else { return None };
-        let (message, heads) = cut.heads.split_first()?;
-        Some(SplitMessage::new(&cut.role, &message.head, &cut.part, heads.to_vec()))
-    }
-}
-
-/// A new variant would break programs that match on [`Rewrite`].
-impl From<SplitMessage> for Rewrite {
-    fn from(SplitMessage { role, message, into, heads }: SplitMessage) -> Rewrite {
-        let heads = [vec![Moved { head: message, rule: None }], heads].concat();
-        Rewrite::Split(NAME, Cut { role, part: into, heads, general: false, force: false })
     }
 }
 
@@ -287,10 +270,10 @@ impl Division {
         let values = Vec::from_iter(args.iter().zip(&p.relation(self.message).columns).map(value));
         let values = || values.iter().map(|value| value.clone().unwrap_or(Tokens::name(COLUMN).0));
         let generates = sender.draws.is_some() || sender.numbers.is_some() || !sender.lots.is_empty();
+        let has_placeholder =
+            |e: &Expr| rust::words(e.tokens.stream()).iter().any(|word| word.starts_with(COLUMN));
         match [true, false].map(|holds| self.condition(values(), holds)) {
-            [Some(with), Some(without)] if !generates && !with.tokens.0.to_string().contains(COLUMN) => {
-                Ok([with, without])
-            }
+            [Some(with), Some(without)] if !generates && !has_placeholder(&with) => Ok([with, without]),
             _ => Err(Violation::new(
                 "sender",
                 sender.rule.place,

@@ -33,18 +33,18 @@ use crate::analysis::accumulate::keeps_key;
 use crate::analysis::walk::Form;
 use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation, units, walk};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Decoupling, Shown};
+use crate::decouple::{Carries, Method, Shown};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId, Version};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "state_machine";
 
-const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Units, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Units, argue };
 
 /// Splits off a part that sees whole ticks in order.
 pub fn state_machine(p: &Protocol, cut: &Cut) -> Outcome {
-    HOW.split(p, cut)
+    METHOD.split(p, cut)
 }
 
 fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {

@@ -123,13 +123,6 @@ pub enum Assumption {
     Other(String),
 }
 
-impl Assumption {
-    /// Whether it is [`Assumption::Commute`].
-    pub fn is_commute(&self) -> bool {
-        matches!(self, Assumption::Commute { .. })
-    }
-}
-
 impl fmt::Display for Assumption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -188,9 +181,19 @@ pub struct Refusal {
     /// The report. It points at the rule that prevents the rewrite, labels the other rules involved, and suggests a
     /// fix.
     pub diagnostic: Diagnostic,
+    /// The name of the relation that cannot be routed by the key, if that is the cause.
+    pub(crate) unrouted: Option<String>,
+    /// Whether that relation has no column to route by, so that no other key would help.
+    pub(crate) is_keyless: bool,
+    /// Whether the suggested fix itself warns that it changes behaviour.
+    pub(crate) help_warns: bool,
 }
 
 impl Refusal {
+    pub(crate) fn new(item: Item, diagnostic: Diagnostic) -> Refusal {
+        Refusal { item, diagnostic, unrouted: None, is_keyless: false, help_warns: false }
+    }
+
     /// Whether the cause is a bug in the rewriter, and not a precondition.
     pub fn is_bug(&self) -> bool {
         self.item.name == "bug"

@@ -6,7 +6,7 @@ use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_lang::print::print;
 use anabranch_rewriter::cohash::Assume;
 use anabranch_rewriter::plan::{self, Derivation, Plan, RefusedStep, Rewrite, Step};
-use anabranch_rewriter::{Cut, Naming, Outcome, cohash};
+use anabranch_rewriter::{Cut, Decoupling, Naming, Outcome, cohash};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
@@ -41,7 +41,7 @@ macro_rules! splits {
             let outcome = anabranch_rewriter::$name(p, cut);
             match cut.force {
                 true => outcome,
-                false => recorded(p, Rewrite::Split(stringify!($name), cut.clone()), outcome),
+                false => recorded(p, Rewrite::Split(Decoupling::named(stringify!($name)).unwrap(), cut.clone()), outcome),
             }
         }
     )*};

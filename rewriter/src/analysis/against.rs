@@ -62,6 +62,6 @@ impl Violation {
         if let Some(help) = self.help {
             diagnostic = diagnostic.help(help);
         }
-        Box::new(Refusal { item: Item { rewrite, name: self.item }, diagnostic })
+        Box::new(Refusal::new(Item { rewrite, name: self.item }, diagnostic))
     }
 }

@@ -7,7 +7,7 @@ use crate::routing::spaced;
 use anabranch_lang::expr::arguments;
 use anabranch_lang::ir::{Expr, Hole};
 use anabranch_lang::resolve::types::INTEGERS;
-use anabranch_lang::token::cursor::{is_member, is_punct};
+use anabranch_lang::token::cursor::{flatten, is_member, is_punct, is_word};
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 
@@ -75,6 +75,33 @@ pub(crate) fn drops_a_part(tokens: &TokenStream) -> bool {
         let is_part =
             is_punct(all.get(at + 1), '.') && matches!(all.get(at + 2), Some(TokenTree::Literal(_)));
         matches!(token, TokenTree::Group(group) if is_part || drops_a_part(&group.stream()))
+    })
+}
+
+/// The identifiers and keywords among some tokens, including the names that format strings capture.
+pub(crate) fn words(tokens: &TokenStream) -> BTreeSet<String> {
+    let mut words = BTreeSet::new();
+    anabranch_lang::expr::idents(tokens, &mut words);
+    words
+}
+
+/// Whether the tokens have this punctuation, at any depth.
+pub(crate) fn has_punct(tokens: &TokenStream, punct: char) -> bool {
+    has_sequence(tokens, &|rest| is_punct(rest.first(), punct))
+}
+
+/// Whether the tokens have `receiver.method`.
+pub(crate) fn calls_method(tokens: &TokenStream, receiver: &str, method: &str) -> bool {
+    has_sequence(tokens, &|rest| {
+        is_word(rest.first(), receiver) && is_punct(rest.get(1), '.') && is_word(rest.get(2), method)
+    })
+}
+
+/// Whether `test` holds from some token on, at any depth. Unlike [`parts`], this sees into macros of any syntax.
+pub(crate) fn has_sequence(tokens: &TokenStream, test: &dyn Fn(&[TokenTree]) -> bool) -> bool {
+    let all = flatten(tokens.clone());
+    all.iter().enumerate().any(|(at, token)| {
+        test(&all[at..]) || matches!(token, TokenTree::Group(group) if has_sequence(&group.stream(), test))
     })
 }
 

@@ -112,7 +112,7 @@ fn read_old_rows(
 fn has_growing_input(p: &Protocol, view: RelId, grows: &dyn Fn(RelId) -> bool) -> bool {
     p.relation(view)
         .role
-        .is_some_and(|role| super::flow::Flow::of(p, role, "").tables(view).into_iter().any(grows))
+        .is_some_and(|role| super::flow::Flow::of(p, role, None).tables(view).into_iter().any(grows))
 }
 
 /// A row as arguments of a module.

@@ -53,7 +53,7 @@ pub(super) fn several_keys(p: &Protocol, accesses: &[Access]) -> BTreeMap<RelId,
 
 impl Carried {
     pub fn of(p: &Protocol, role: RoleId, key: &str) -> Result<Carried, Violation> {
-        let flow = Flow::of(p, role, key);
+        let flow = Flow::of(p, role, Some(key));
         let accesses = flow.accesses();
         let several = several_keys(p, &accesses);
         let rules = flow.needing(several.keys().copied().collect());

@@ -7,6 +7,7 @@ use anabranch_lang::ir::{
     AggregateFn, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule,
     RuleId,
 };
+use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where a value comes from.
@@ -34,7 +35,7 @@ pub(super) struct Flow<'p> {
     p: &'p Protocol,
     role: RoleId,
     /// The name of the key in a table that has several columns to choose from.
-    key: &'p str,
+    key: Option<&'p str>,
     statics: BTreeSet<RelId>,
     /// By event and column.
     events: BTreeMap<(RelId, usize), Sources>,
@@ -45,7 +46,7 @@ fn union(a: Sources, b: Sources) -> Sources {
 }
 
 impl<'p> Flow<'p> {
-    pub fn of(p: &'p Protocol, role: RoleId, key: &'p str) -> Flow<'p> {
+    pub fn of(p: &'p Protocol, role: RoleId, key: Option<&'p str>) -> Flow<'p> {
         let mut events = BTreeMap::new();
         for (rel, relation) in
             (0..).map(RelId).zip(&p.relations).filter(|(_, r)| r.role == Some(role) && r.call.is_none())
@@ -88,7 +89,8 @@ impl<'p> Flow<'p> {
         let relation = self.p.relation(rel);
         if relation.kind != RelationKind::View {
             let columns = routable(relation);
-            let named = columns.iter().copied().find(|i| relation.columns[*i].name == self.key);
+            let named =
+                columns.iter().copied().find(|i| self.key == Some(relation.columns[*i].name.as_str()));
             return named.or((columns.len() == 1).then(|| columns[0])).filter(|_| relation.is_table());
         }
         let inner = [outer, &[rel]].concat();
@@ -204,7 +206,9 @@ impl<'p> Flow<'p> {
                 _ => None,
             },
             // `if let` could shadow a variable.
-            syn::Expr::If(branch) if !crate::routing::spaced(&branch.cond).contains("let ") => {
+            syn::Expr::If(branch)
+                if !crate::analysis::rust::words(&branch.cond.to_token_stream()).contains("let") =>
+            {
                 union(of_block(&branch.then_branch), of(&branch.else_branch.as_ref()?.1))
             }
             _ => None,

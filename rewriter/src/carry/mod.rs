@@ -33,7 +33,6 @@ use crate::cohash::infer::Start;
 use crate::cohash::uses::Uses;
 use crate::cohash::{self, Assume, ghosts};
 use crate::dependencies::Dependencies;
-use crate::plan::Rewrite;
 use crate::routing::{Routings, over_columns, routable};
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_lang::ir::{Protocol, RelId, RoleId, Routing};
@@ -43,31 +42,14 @@ use std::collections::BTreeSet;
 /// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "carry";
 
-/// The prefix that marks the key of a [`Rewrite::Cohash`] as a `carry` step. A new variant would break programs that
-/// match on that type.
-const MARK: &str = "carry: ";
-
-/// Creates a `carry` step for a plan.
-pub fn step(role: &str, key: &str, assume: Assume) -> Rewrite {
-    Rewrite::Cohash { role: role.into(), key: format!("{MARK}{key}"), assume }
-}
-
-/// The key of a step, if it is `carry`.
-pub fn key_of(rewrite: &Rewrite) -> Option<&str> {
-    match rewrite {
-        Rewrite::Cohash { key, .. } => key.strip_prefix(MARK),
-        _ => None,
-    }
-}
-
 /// The inputs that use rows under several keys, each with those columns.
 pub(crate) fn inputs(p: &Protocol, role: RoleId, key: &str) -> Vec<(RelId, BTreeSet<usize>)> {
-    check::several_keys(p, &flow::Flow::of(p, role, key).accesses()).into_iter().collect()
+    check::several_keys(p, &flow::Flow::of(p, role, Some(key)).accesses()).into_iter().collect()
 }
 
 /// The key to try: the key column of the first table that an input uses under two keys.
 pub(crate) fn candidate(p: &Protocol, role: RoleId) -> Option<String> {
-    let accesses = flow::Flow::of(p, role, "").accesses();
+    let accesses = flow::Flow::of(p, role, None).accesses();
     let tables = BTreeSet::from_iter(
         accesses.iter().map(|access| access.rel).filter(|rel| p.relation(*rel).is_table()),
     );

@@ -22,27 +22,32 @@ pub(crate) fn item(name: &'static str) -> Item {
 }
 
 pub(crate) fn refuse(name: &'static str, place: Place, message: String) -> Refusing {
-    Refusing { item: item(name), diagnostic: Diagnostic::error("cohash", place.0, message) }
+    Refusing(Refusal::new(item(name), Diagnostic::error("cohash", place.0, message)))
 }
 
 /// A builder for a refusal.
-pub(crate) struct Refusing {
-    item: Item,
-    diagnostic: Diagnostic,
-}
+pub(crate) struct Refusing(Refusal);
 
 impl Refusing {
     pub(crate) fn here(mut self, text: impl Into<String>) -> Refusing {
-        self.diagnostic = self.diagnostic.here(text);
+        self.0.diagnostic = self.0.diagnostic.here(text);
         self
     }
     pub(crate) fn note(mut self, place: Place, text: impl Into<String>) -> Refusing {
-        self.diagnostic = self.diagnostic.label(place.0, text);
+        self.0.diagnostic = self.0.diagnostic.label(place.0, text);
         self
     }
+    /// Sets [`Refusal::unrouted`].
+    fn unrouted(self, relation: &Relation) -> Refusing {
+        Refusing(Refusal { unrouted: Some(relation.name.clone()), ..self.0 })
+    }
+    /// Sets [`Refusal::help_warns`].
+    fn help_warns(self, help_warns: bool) -> Refusing {
+        Refusing(Refusal { help_warns, ..self.0 })
+    }
     pub(crate) fn help(mut self, text: impl Into<String>) -> Box<Refusal> {
-        self.diagnostic = self.diagnostic.help(text);
-        Box::new(Refusal { item: self.item, diagnostic: self.diagnostic })
+        self.0.diagnostic = self.0.diagnostic.help(text);
+        Box::new(self.0)
     }
 }
 
@@ -61,9 +66,20 @@ struct Meeting {
 struct Grounds {
     rules: BTreeMap<&'static str, BTreeSet<RuleId>>,
     reasons: BTreeSet<String>,
+    /// Whether one of the reasons is an equation that holds in every row of a relation.
+    uses_row_equation: bool,
     assumptions: BTreeSet<Assumption>,
     /// The relations whose rows may be derived in every partition.
     everywhere: BTreeSet<RelId>,
+}
+
+impl Grounds {
+    /// Records why two terms are equal.
+    fn add_reasons(&mut self, closure: &mut Closure<'_>, a: Term, b: Term) {
+        let reasons = closure.because(a, b);
+        self.uses_row_equation |= !reasons.is_disjoint(&closure.row_equations);
+        self.reasons.extend(reasons);
+    }
 }
 
 /// Checks the preconditions that do not depend on the key. Returns the role in the form that the obligations use.
@@ -407,9 +423,6 @@ fn only_forgotten(uses: &Uses<'_>, rel: RelId) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
-/// The label for a relation that no key can route.
-pub(crate) const KEYLESS: &str = "it has no column to route by";
-
 /// Checks that every relation that needs a routing has one. State without a routable column is reported first, since no
 /// key helps there.
 fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
@@ -439,6 +452,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     if matches!(relation.kind, RelationKind::Timer(_)) {
         return Err(refuse("timer", relation.place, format!("the timer `{name}` lacks the key"))
             .here("it would fire in every partition")
+            .unrouted(relation)
             .help("give the timer the key as a column, bound by a `while`; if it concerns all keys, split the role so that it stays in a part of its own"));
     }
     let routable = routable(relation);
@@ -448,7 +462,13 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     };
     let mut refusing = refuse("needs", need.place, message)
         .here(format!("`{name}` {}", need.why))
-        .note(relation.place, if routable.is_empty() { KEYLESS } else { "declared here" });
+        .note(
+            relation.place,
+            if routable.is_empty() { "it has no column to route by" } else { "declared here" },
+        )
+        .unrouted(relation)
+        .help_warns(routable.is_empty());
+    refusing.0.is_keyless = routable.is_empty();
     // Label the relations that it is joined with, and their routings.
     let scope = uses
         .scopes
@@ -539,8 +559,7 @@ fn agree(
                 if !scope.closure.equal(found.at, first.at) {
                     return Err(apart(p, read, &found, first, routings));
                 }
-                let reasons = scope.closure.because(first.at, found.at);
-                grounds.reasons.extend(reasons);
+                grounds.add_reasons(&mut scope.closure, first.at, found.at);
                 grounds.assumptions.extend(scope.closure.assumed());
             }
             // The relation is read alone, and needs no routing.
@@ -579,7 +598,7 @@ fn at(
     }
     let at = match routing {
         Routing::By(e) | Routing::To(e) if scope.closure.mistypes(relation, columns, e) => {
-            scope.closure.fresh("a value of two types")
+            scope.closure.unknown()
         }
         Routing::By(e) => {
             let key = scope.closure.over(e, &named);
@@ -614,7 +633,9 @@ fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting, routings: 
         Mode::Negated => "is tested against",
         Mode::Lookup => "is looked up for",
     };
-    let (message, help) = two_keys(first, found).unwrap_or_else(|| {
+    let two = two_keys(first, found);
+    let help_warns = two.is_some();
+    let (message, help) = two.unwrap_or_else(|| {
         if leaves_open {
             let message = format!(
                 "this atom of `{name}` does not bind its partition key, so its rows may be in any partition"
@@ -628,6 +649,7 @@ fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting, routings: 
         )
     });
     refuse("agree", read.place, message)
+        .help_warns(help_warns)
         .here(found.text.clone())
         .note(first.place, first.text.clone())
         .help(help)
@@ -731,6 +753,7 @@ fn head(
         let verb = if deletes { "delete" } else { "write" };
         let timer = matches!(p.relation(rel).kind, RelationKind::Timer(_));
         let two = two_keys(&meeting, &found).filter(|_| !timer);
+        let help_warns = two.is_some();
         let (message, help) = two.unwrap_or_else(|| {
             let message = format!("this may {verb} rows of `{name}` that belong to another partition");
             (message, "let the head carry the key that the body is routed by".into())
@@ -739,15 +762,19 @@ fn head(
             let message = format!(
                 "the response to `{name}` arrives at this partition, but its key may belong to another"
             );
-            return Err(refuse("calls", scope.place, message).here(found.text).help(help));
+            return Err(refuse("calls", scope.place, message)
+                .here(found.text)
+                .help_warns(help_warns)
+                .help(help));
         }
         return Err(refuse(if timer { "timer" } else { "head" }, scope.place, message)
             .here(found.text)
             .note(meeting.place, meeting.text)
+            .unrouted(p.relation(rel))
+            .help_warns(help_warns)
             .help(help));
     }
-    let reasons = scope.closure.because(meeting.at, found.at);
-    grounds.reasons.extend(reasons);
+    grounds.add_reasons(&mut scope.closure, meeting.at, found.at);
     if let Some((id, _)) = scope.rule {
         grounds.rules.entry("head").or_default().insert(id);
     }
@@ -799,7 +826,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     let role = &p.role(uses.role).name;
     // Use the published name `dependencies` if more than equal columns was needed.
     let columns = |r: &Routing| matches!(r, Routing::By(e) if e.var.is_none() && !e.vars.is_empty() && !needs_request(e));
-    let dependent = routings.0.values().any(columns) || because.contains("every row of");
+    let dependent = routings.0.values().any(columns) || grounds.uses_row_equation;
     let name = if dependent { "dependencies" } else { "cohash" };
     let mut assumptions = grounds.assumptions;
     for routing in routings.0.values() {

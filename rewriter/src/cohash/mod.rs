@@ -65,7 +65,7 @@ use uses::Uses;
 pub const NAME: &str = "cohash";
 
 /// The plan's assumptions about what the keys of a role need not share.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Assume {
     /// Each key may have its own clock.
     pub clocks: bool,

@@ -4,7 +4,7 @@
 //! alone is the reason, such as a rule that uses two keys. Otherwise later refusals might merely result from the
 //! removal. A rule that reads the clock is kept, since it would remain after the advised change.
 
-use super::check::{self, KEYLESS};
+use super::check;
 use super::uses::Uses;
 use super::{Assume, candidate, keys_of, known};
 use crate::analysis::arguments::sent_by_clients;
@@ -116,7 +116,7 @@ fn all_obstacles(p: &Protocol, role: RoleId, near: Near, mut known: Vec<Refusal>
             r.role == Some(role)
                 && !r.replicated
                 && places.any(|at| start(at) == start(r.place.0))
-                && diagnostic.message.contains(&format!("`{}`", r.name))
+                && refusal.unrouted.as_ref() == Some(&r.name)
         };
         let lacking =
             p.relations.iter().position(is_named).filter(|_| matches!(refusal.item.name, "needs" | "timer"));
@@ -192,9 +192,8 @@ fn judge(p: &Protocol, role: RoleId, key: &str) -> Option<Result<Justification, 
 /// Records a refusal, and removes the rules that it points at. Returns whether to continue.
 fn put(refusals: &mut Vec<Refusal>, p: &mut Protocol, role: RoleId, refusal: Refusal) -> bool {
     let alone = ALONE.contains(&refusal.item.name);
-    let keyless = refusal.diagnostic.labels.iter().any(|(_, text)| text == KEYLESS);
     let gone = alone && leave_out(p, role, refusal.diagnostic.primary.0);
-    if alone || keyless || refusals.is_empty() {
+    if alone || refusal.is_keyless || refusals.is_empty() {
         refusals.push(refusal);
     }
     gone && refusals.len() < MOST

@@ -1,10 +1,11 @@
 //! Ways to scale that change no single role: shards of the whole protocol, and more instances.
 
 use super::Outlook;
+use crate::analysis::rust::calls_method;
 use crate::plan::traffic::broadcasts;
-use crate::plan::{Plan, Step, file};
+use crate::plan::{Rewrite, file};
 use crate::routing::spaced;
-use crate::shard::{self, Shard};
+use crate::shard::{self, Shard, ShardKey};
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RoleId};
 
 /// A way to scale, with what the user must accept for it.
@@ -35,23 +36,18 @@ pub fn alternatives(p: &Protocol, roles: &[Outlook]) -> Vec<Alternative> {
 }
 
 fn shards(p: &Protocol) -> Option<Alternative> {
-    let accepted = |key: &String| Some((Shard::by(key), shard::shard(p, &Shard::by(key)).ok()?));
-    let (step, done) = shard::candidates(p).iter().find_map(accepted)?;
-    let by = match step.key.strip_suffix(".key") {
-        Some(machine) => format!("`Machine::key` of the commands of `{machine}`"),
-        None => format!("`{}`", step.key),
+    let accepted = |step: Shard| shard::shard(p, &step).ok().map(|done| (step, done));
+    let (step, done) = shard::candidates(p).into_iter().map(Shard::by).find_map(accepted)?;
+    let by = match &step.key {
+        ShardKey::Machine(machine) => format!("`Machine::key` of the commands of `{machine}`"),
+        ShardKey::Argument(name) => format!("`{name}`"),
     };
-    let plan = file::write(&Plan {
-        steps: vec![Step { rewrite: step.into(), place: 0..0 }],
-        name: "sharded".into(),
-        ..Plan::default()
-    });
     let assumed = Vec::from_iter(done.justification.assumptions.iter().map(ToString::to_string));
     Some(Alternative {
         title: format!("shard the whole protocol by {by}"),
         how: "pass `--assume commute` to `scale` or `rewrite --auto`".into(),
         caution: format!("guarantees then hold for each key only; it assumes that {}", assumed.join("; ")),
-        step: plan.split_once("\n\n").map(|(_, step)| step.to_owned()),
+        step: Some(file::write_step(&Rewrite::Shard(step))),
     })
 }
 
@@ -69,7 +65,7 @@ fn instances(p: &Protocol, role: RoleId) -> Option<Alternative> {
         let Head::Send { rel, to, .. } = &rule.head else { continue };
         let to_text = spaced(&to.tokens.0);
         let selects = !to.vars.is_empty()
-            && ["of", "at"].iter().any(|function| to_text.contains(&format!("{name}.{function}(")));
+            && ["of", "at"].iter().any(|method| calls_method(to.tokens.stream(), name, method));
         let text = format!("`{}` to `{to_text}`", p.relation(*rel).name);
         if is_own(p.relation(*rel).role) && broadcasts(p, rule) && p.family(rule.role) == role {
             return None;

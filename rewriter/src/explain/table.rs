@@ -1,8 +1,8 @@
 //! The summary that `anabranch explain` prints first: a table of possible rewrites, followed by the obstacles.
 
-use super::{CUTS_EXAMINED, Obstacle, Outlook, RewriteOption, heads};
-use crate::carry;
+use super::{CUTS_EXAMINED, HeadList, Obstacle, Outlook, RewriteOption};
 use crate::plan::{Rewrite, auto};
+use crate::{Decoupling, carry};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -65,7 +65,8 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         }
         // A stream of ticks would confine a part to one node.
         let split = |way: &&&RewriteOption| {
-            !way.partitions() && (key.is_none() || way.rewrite.name() != "state_machine")
+            !way.partitions()
+                && (key.is_none() || !matches!(way.rewrite, Rewrite::Split(Decoupling::StateMachine, _)))
         };
         let mut seen = BTreeSet::new();
         let splits = can.iter().filter(split).filter(|way| seen.insert(what(way)));
@@ -110,10 +111,8 @@ fn told(role: &Outlook) -> Vec<&Obstacle> {
     let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).collect();
     // Shared state suggests a sequencer, so explain why that does not help either.
     let shares = told.iter().any(|o| o.refusal.item.name == "needs");
-    let sequenced = |o: &&Obstacle| {
-        let title = role.tried.as_ref().map(|key| format!(" by {key}, with a sequencer"));
-        !o.whole && title.is_some_and(|title| o.keys.iter().any(|key| key.ends_with(&title)))
-    };
+    let sequenced =
+        |o: &&Obstacle| !o.whole && role.tried.as_ref().is_some_and(|key| o.sequenced_keys.contains(key));
     told.extend(
         role.obstacles
             .iter()
@@ -144,13 +143,13 @@ fn grouped<'a>(role: &Outlook, obstacles: Vec<&'a Obstacle>) -> Vec<Vec<&'a Obst
 
 fn what(way: &RewriteOption) -> String {
     match &way.rewrite {
-        Rewrite::Cohash { key, .. } => match carry::key_of(&way.rewrite) {
-            Some(key) => format!("partition by `{key}`, with `carry`"),
-            None => format!("partition by `{key}`"),
-        },
+        Rewrite::Cohash { key, .. } => format!("partition by `{key}`"),
+        Rewrite::Carry { key, .. } => format!("partition by `{key}`, with `carry`"),
         Rewrite::Partial { key, .. } => format!("partition by `{key}`, with a sequencer"),
-        Rewrite::Split(_, cut) => format!("split off {}", heads(cut)),
-        Rewrite::Naming(_) => way.title.clone(),
+        Rewrite::Split(_, cut) => format!("split off {}", HeadList::of(cut)),
+        Rewrite::Naming(_) | Rewrite::Hoist(_) | Rewrite::SplitMessage(_) | Rewrite::Shard(_) => {
+            way.title.clone()
+        }
     }
 }
 

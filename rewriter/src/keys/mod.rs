@@ -10,29 +10,40 @@
 //! - destructuring: equal tuples and constructors have equal fields;
 //! - keys: within a tick, two rows of a keyed relation with equal keys have equal values;
 //! - `unique()`: the id equals no other term, but is *routed* like the first column of the event that generated it;
-//! - requests: a `Req` permanently determines its arguments, so each argument is a function of it ([`ARGUMENT`]);
+//! - requests: a `Req` permanently determines its arguments, so each argument is a function of it;
 //! - `choose`, `min` and `max`, if alone in a head: the row comes from a single binding;
 //! - equations that hold in every row of a relation ([`Dependencies`]).
 
+mod op;
 mod proof;
 mod terms;
 
 pub(crate) use terms::{is_untyped, takes_its_type};
 
+use crate::analysis::rust;
 use crate::dependencies::{Dependencies, kept};
 use anabranch_lang::ir::{
     Aggregate, Atom, Call, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule,
     Version,
 };
-use egg::{EGraph, SymbolLang};
+use anabranch_lang::token::cursor::is_punct;
+use egg::EGraph;
+use op::{ARGUMENT, Node, Op};
+use proc_macro2::TokenTree;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// `req.__k` is the argument `k` of the request with this `Req`. Proofs may use it, but no node can compute it.
-const ARGUMENT: &str = "__";
 
 /// Whether an expression uses the arguments of a `Req`.
 pub(crate) fn needs_request(e: &Expr) -> bool {
-    crate::routing::plain(e).contains(&format!(".{ARGUMENT}"))
+    names_argument(e, "")
+}
+
+/// Whether an expression uses an argument of a `Req` whose name begins with `prefix`.
+fn names_argument(e: &Expr, prefix: &str) -> bool {
+    let member = format!("{ARGUMENT}{prefix}");
+    rust::has_sequence(e.tokens.stream(), &|rest| {
+        is_punct(rest.first(), '.')
+            && matches!(rest.get(1), Some(TokenTree::Ident(name)) if name.to_string().starts_with(&member))
+    })
 }
 
 /// An expression for reports, with `req's k` for an argument.
@@ -96,7 +107,7 @@ type Shape = (Vec<Term>, Vec<(String, String)>);
 /// The terms of one rule, closed under congruence.
 pub struct Closure<'p> {
     p: &'p Protocol,
-    graph: EGraph<SymbolLang, ()>,
+    graph: EGraph<Node, ()>,
     vars: BTreeMap<String, Term>,
     /// All reads, in source order, with the head's look-ups last.
     pub reads: Vec<Read>,
@@ -108,12 +119,14 @@ pub struct Closure<'p> {
     pub group: Option<Vec<Term>>,
     /// Whether the rule reads the clock.
     pub reads_clock: bool,
+    /// The reasons of the equations that hold in every row of a relation, as [`Closure::because`] gives them.
+    pub(crate) row_equations: BTreeSet<String>,
     functions: BTreeSet<String>,
     /// Injective operations: the language's own constructors, and those that occur in a pattern. Any other function may
     /// map two values to one, even if its name is capitalized.
-    constructors: BTreeSet<String>,
+    constructors: BTreeSet<Op>,
     /// By operation, each use of it.
-    shapes: BTreeMap<String, Vec<Shape>>,
+    shapes: BTreeMap<Op, Vec<Shape>>,
     fresh: u32,
     /// The term by which an id that is generated here is routed.
     driver: Option<Term>,
@@ -135,8 +148,13 @@ impl<'p> Closure<'p> {
             to: None,
             group: None,
             reads_clock: false,
+            row_equations: BTreeSet::new(),
             functions: BTreeSet::new(),
-            constructors: ["tuple", "ctor Some", "ctor Ok", "ctor Err"].map(String::from).into(),
+            constructors: ["Some", "Ok", "Err"]
+                .into_iter()
+                .map(|name| Op::Constructor(name.into()))
+                .chain([Op::Tuple])
+                .collect(),
             shapes: BTreeMap::new(),
             fresh: 0,
             driver: None,
@@ -221,7 +239,7 @@ impl<'p> Closure<'p> {
                 }
                 Literal::For(pattern, e) => {
                     self.expr(e);
-                    let item = self.fresh("item");
+                    let item = self.unknown();
                     self.unify(pattern, item, "`for`");
                 }
             }
@@ -236,13 +254,13 @@ impl<'p> Closure<'p> {
             wild.push(matches!(pattern, Pattern::Wild(_)));
             let term = match pattern {
                 Pattern::Var(v) => self.variable(&v.name),
-                Pattern::Wild(_) => self.fresh("any"),
+                Pattern::Wild(_) => self.unknown(),
                 // `k @ 1` implies that `k` is 1, but not in a negated atom, which does not match.
-                Pattern::Nested(n) if atom.negated && n.tokens.0.to_string().contains('@') => {
-                    self.fresh("column")
+                Pattern::Nested(n) if atom.negated && rust::has_punct(n.tokens.stream(), '@') => {
+                    self.fresh(Op::Column)
                 }
                 Pattern::Value(_) | Pattern::Nested(_) => {
-                    let term = self.fresh("column");
+                    let term = self.fresh(Op::Column);
                     self.unify(pattern, term, &format!("`{}`", relation.name));
                     term
                 }
@@ -260,18 +278,18 @@ impl<'p> Closure<'p> {
         let asked = matches!(relation.kind, RelationKind::Request(_)) || relation.call == Some(Call::Gone);
         if mode == Mode::Positive && asked {
             for (column, term) in relation.columns.iter().zip(&read.columns).skip(1) {
-                let argument = self.node(&format!("field {ARGUMENT}{}", column.name), &read.columns[..1]);
+                let argument = self.node(Op::Argument(column.name.as_str().into()), &read.columns[..1]);
                 self.merge(argument, *term, "a `Req` determines its arguments");
             }
         }
         // Within a tick a key has one value. Lattice columns may be read before they are final.
         let lattice = relation.columns.iter().any(|c| c.lattice.is_some());
         if let (Some(k), Mode::Positive, false) = (relation.key, mode, lattice) {
-            let old = if version == Version::Old { "old " } else { "" };
-            let row = self.node(&format!("lookup {old}{}", relation.name), &read.columns[..k]);
+            let lookup = if version == Version::Old { Op::OldLookup(atom.rel) } else { Op::Lookup(atom.rel) };
+            let row = self.node(lookup, &read.columns[..k]);
             let values = &read.columns[k..];
-            let value = if let [one] = values { *one } else { self.node("tuple", values) };
-            let some = self.node("ctor Some", &[value]);
+            let value = if let [one] = values { *one } else { self.node(Op::Tuple, values) };
+            let some = self.node(Op::Constructor("Some".into()), &[value]);
             self.merge(row, some, &format!("the key of `{}`", relation.name));
             if kept(self.p, atom.rel) {
                 for (i, value) in values.iter().enumerate() {

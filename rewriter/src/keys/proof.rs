@@ -1,10 +1,11 @@
 //! Congruence closure, and queries on it: equality, equal routing, determination, expressibility, and explanations.
 
-use super::{ARGUMENT, Closure, Term, Using};
+use super::op::{ARGUMENT, Node, Op};
+use super::{Closure, Term, Using};
 use crate::verdict::Assumption;
 use anabranch_lang::ir::{Expr, RelId};
 use anabranch_lang::keys::body::Body;
-use egg::{FlatTerm, SymbolLang};
+use egg::FlatTerm;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Closure<'_> {
@@ -19,24 +20,20 @@ impl Closure<'_> {
             let mut found: Vec<(egg::Id, egg::Id, &str)> = Vec::new();
             for class in self.graph.classes() {
                 // Tuples and constructors are equal only if their parts are.
-                let mut made: BTreeMap<(&str, usize), &SymbolLang> = BTreeMap::new();
+                let mut made: BTreeMap<(Op, usize), &Node> = BTreeMap::new();
                 for node in &class.nodes {
-                    let op = node.op.as_str();
-                    if !self.constructors.contains(op) {
+                    if !self.constructors.contains(&node.op) {
                         continue;
                     }
-                    let first = *made.entry((op, node.children.len())).or_insert(node);
+                    let first = *made.entry((node.op, node.children.len())).or_insert(node);
                     let pairs = first.children.iter().zip(&node.children);
                     found.extend(pairs.map(|(a, b)| (*a, *b, "parts of equals")));
                 }
                 for node in &class.nodes {
                     // A field of a tuple that is constructed in this rule.
-                    let Some((get, i)) = node.op.as_str().strip_prefix("field ").map(|i| ("tuple", i)) else {
-                        continue;
-                    };
-                    let (Ok(i), [of]) = (i.parse::<usize>(), &node.children[..]) else { continue };
+                    let (Op::Element(i), [of]) = (node.op, &node.children[..]) else { continue };
                     let of = &self.graph[*of];
-                    let whole = of.nodes.iter().find(|n| n.op.as_str() == get && n.children.len() > i);
+                    let whole = of.nodes.iter().find(|n| n.op == Op::Tuple && n.children.len() > i);
                     found.extend(whole.map(|n| (class.id, n.children[i], "a part of a tuple")));
                 }
             }
@@ -71,7 +68,7 @@ impl Closure<'_> {
 
     /// The routing value of a term.
     pub fn route(&mut self, t: Term) -> Term {
-        let route = self.node("route", &[t]);
+        let route = self.node(Op::Route, &[t]);
         self.close();
         route
     }
@@ -84,20 +81,19 @@ impl Closure<'_> {
 
     /// The term for a value under a key, in a table whose rows never change.
     pub(crate) fn kept(&mut self, table: RelId, value: usize, key: &[Term]) -> Term {
-        let name = format!("kept {} {value}", self.p.relation(table).name);
-        self.node(&name, key)
+        self.node(Op::Kept(table, value), key)
     }
 
     /// The term for the partition with this number, which differs from every routing value.
     pub(crate) fn partition(&mut self, number: Term) -> Term {
-        let partition = self.node("partition", &[number]);
+        let partition = self.node(Op::Partition, &[number]);
         self.close();
         partition
     }
 
     /// A value of which nothing is known.
     pub(crate) fn unknown(&mut self) -> Term {
-        self.fresh("any")
+        self.fresh(Op::Unknown)
     }
 
     /// The distinct equations that prove two terms equal. Empty if they are the same term.
@@ -124,9 +120,9 @@ impl Closure<'_> {
         let term = |id: egg::Id| of[&self.graph.find(id)];
         for class in self.graph.classes() {
             for node in &class.nodes {
-                let op = node.op.as_str();
                 // A look-up is a function of its key for one tick only.
-                if op.starts_with("const ") || !node.children.is_empty() && !op.starts_with("lookup ") {
+                let is_lookup = matches!(node.op, Op::Lookup(_) | Op::OldLookup(_));
+                if node.op.is_constant() || !node.children.is_empty() && !is_lookup {
                     body.fixes(node.children.iter().map(|c| term(*c)).collect(), vec![term(class.id)]);
                 }
             }
@@ -138,7 +134,7 @@ impl Closure<'_> {
     pub fn express(&mut self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
         // Compare routing values, so that ids with an inherited routing count: any `route(x)` in the class qualifies.
         let route = self.route(t);
-        let routed = self.graph[self.graph.find(route.0)].nodes.iter().filter(|n| n.op.as_str() == "route");
+        let routed = self.graph[self.graph.find(route.0)].nodes.iter().filter(|n| n.op == Op::Route);
         let routed: Vec<egg::Id> = routed.map(|n| self.graph.find(n.children[0])).collect();
         if !routed.iter().any(|class| self.may_express(*class, names)) {
             return None;
@@ -152,15 +148,18 @@ impl Closure<'_> {
     /// Like [`Closure::express_value`], but may also use strings, negative numbers and named constants. Its literals
     /// have no types yet.
     pub(crate) fn express_with_constants(&self, t: Term, names: &[(&str, Term)]) -> Option<String> {
-        let constant = |node: &SymbolLang| node.op.as_str().strip_prefix("const ");
-        let is_number = |text: &&str| text.starts_with(|c: char| c.is_ascii_digit());
-        let number = |class: egg::Id| self.graph[class].nodes.iter().filter_map(constant).find(is_number);
+        let number = |class: egg::Id| self.graph[class].nodes.iter().find_map(|node| node.op.number());
         // A unit variant or `None` may lack a type that nothing can give it.
         let is_item =
             |text: &str| text.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
-        let write = |node: &SymbolLang| match (node.op.as_str(), &node.children[..]) {
-            ("unary -", [of]) => number(*of).map(|number| format!("(-{number})")),
-            _ => constant(node).filter(|text| text.starts_with('"') || is_item(text)).map(str::to_owned),
+        let write = |node: &Node| match (node.op, &node.children[..]) {
+            (Op::Unary(sign), [of]) if sign.as_str() == "-" => {
+                number(*of).map(|number| format!("(-{number})"))
+            }
+            (Op::Constant(text), _) if text.as_str().starts_with('"') || is_item(text.as_str()) => {
+                Some(text.to_string())
+            }
+            _ => None,
         };
         let open = self
             .graph
@@ -175,16 +174,16 @@ impl Closure<'_> {
 
     /// Whether a term is a constant, or is calculated from one.
     pub(crate) fn has_constant(&self, t: Term) -> bool {
-        self.has_node(t.0, "const ")
-            || self.operands(t, &[]).into_iter().any(|class| self.has_node(class, "const "))
+        self.has_node(t.0, Op::is_constant)
+            || self.operands(t, &[]).into_iter().any(|class| self.has_node(class, Op::is_constant))
     }
 
     /// Whether a term is calculated from a variable that equals a constant and is none of `names`. An expression over `names` has
     /// the constant in its place, without the variable's type.
     pub(crate) fn has_constant_variable(&self, t: Term, names: &[(&str, Term)]) -> bool {
         self.operands(t, names).into_iter().any(|class| {
-            let is_variable = self.has_node(class, "var ") || self.has_node(class, "field ");
-            is_variable && self.has_node(class, "const ") && !self.is_named(class, names)
+            let is_variable = self.has_node(class, |op| matches!(op, Op::Variable(_)) || op.is_member());
+            is_variable && self.has_node(class, Op::is_constant) && !self.is_named(class, names)
         })
     }
 
@@ -192,8 +191,8 @@ impl Closure<'_> {
         names.iter().any(|(_, term)| self.equal(*term, Term(class)))
     }
 
-    fn has_node(&self, class: egg::Id, kind: &str) -> bool {
-        self.graph[class].nodes.iter().any(|node| node.op.as_str().starts_with(kind))
+    fn has_node(&self, class: egg::Id, test: fn(Op) -> bool) -> bool {
+        self.graph[class].nodes.iter().any(|node| test(node.op))
     }
 
     /// The classes that a term is calculated from, down to `names`.
@@ -219,12 +218,7 @@ impl Closure<'_> {
         let (mut seen, mut open) = (BTreeSet::from([class]), vec![class]);
         while let Some(class) = open.pop() {
             let nodes = &self.graph[class].nodes;
-            let is_number = |node: &SymbolLang| {
-                node.op
-                    .as_str()
-                    .strip_prefix("const ")
-                    .is_some_and(|text| text.starts_with(|c: char| c.is_ascii_digit()))
-            };
+            let is_number = |node: &Node| node.op.number().is_some();
             if names.iter().any(|(_, term)| self.graph.find(term.0) == class) || nodes.iter().any(is_number) {
                 return true;
             }
@@ -248,9 +242,7 @@ impl Closure<'_> {
         // A name has a type, which an equal literal may lack.
         ids.retain(|id| !best.contains_key(id));
         ids.sort();
-        let argument = format!("field {ARGUMENT}");
-        let usable =
-            |node: &&SymbolLang| using == Using::Arguments || !node.op.as_str().starts_with(&argument);
+        let usable = |node: &&Node| using == Using::Arguments || !matches!(node.op, Op::Argument(_));
         loop {
             let mut changed = false;
             for id in &ids {
@@ -274,12 +266,15 @@ impl Closure<'_> {
         self.functions.iter().map(|f| Assumption::Pure { function: f.clone() }).collect()
     }
 
-    fn write(&self, node: &SymbolLang, known: &BTreeMap<egg::Id, String>) -> Option<String> {
-        let (kind, rest) = node.op.as_str().split_once(' ').unwrap_or((node.op.as_str(), ""));
-        if kind == "const" && rest.starts_with(|c: char| c.is_ascii_digit()) {
-            return Some(rest.to_owned());
+    fn write(&self, node: &Node, known: &BTreeMap<egg::Id, String>) -> Option<String> {
+        if let Some(number) = node.op.number() {
+            return Some(number.to_owned());
         }
-        if !matches!(kind, "tuple" | "field" | "call" | "method" | "as" | "binary") {
+        let is_method = matches!(node.op, Op::Method(_));
+        if !(is_method
+            || node.op.is_member()
+            || matches!(node.op, Op::Tuple | Op::Call(_) | Op::Cast(_) | Op::Binary(_)))
+        {
             return None;
         }
         let is_this = |args: &[Term]| {
@@ -287,7 +282,7 @@ impl Closure<'_> {
                 .map(|arg| self.graph.find(arg.0))
                 .eq(node.children.iter().map(|id| self.graph.find(*id)))
         };
-        let shapes = self.shapes.get(node.op.as_str()).into_iter().flatten().find(|(args, _)| is_this(args));
+        let shapes = self.shapes.get(&node.op).into_iter().flatten().find(|(args, _)| is_this(args));
         let mut args = Vec::new();
         for (i, child) in node.children.iter().enumerate() {
             let text = known.get(&self.graph.find(*child))?;
@@ -296,25 +291,27 @@ impl Closure<'_> {
                 shape.map_or_else(|| text.clone(), |(before, behind)| format!("{before}{text}{behind}")),
             );
         }
-        if matches!(kind, "field" | "method") && args[0].starts_with(['&', '*']) {
+        if (is_method || node.op.is_member()) && args[0].starts_with(['&', '*']) {
             args[0] = format!("({})", args[0]);
         }
-        Some(match (kind, &args[..]) {
-            ("tuple", [one]) => format!("({one},)"),
-            ("tuple", [_, ..]) => format!("({})", args.join(", ")),
-            ("field", [of]) => format!("{of}.{rest}"),
-            ("call", [_, ..]) => format!("{rest}({})", args.join(", ")),
-            ("method", [of, more @ ..]) if of.contains(char::is_alphabetic) => {
-                format!("{of}.{rest}({})", more.join(", "))
+        Some(match (node.op, &args[..]) {
+            (Op::Tuple, [one]) => format!("({one},)"),
+            (Op::Tuple, [_, ..]) => format!("({})", args.join(", ")),
+            (Op::Field(name), [of]) => format!("{of}.{name}"),
+            (Op::Element(position), [of]) => format!("{of}.{position}"),
+            (Op::Argument(name), [of]) => format!("{of}.{ARGUMENT}{name}"),
+            (Op::Call(function), [_, ..]) => format!("{function}({})", args.join(", ")),
+            (Op::Method(method), [of, more @ ..]) if of.contains(char::is_alphabetic) => {
+                format!("{of}.{method}({})", more.join(", "))
             }
-            ("as", [of]) => format!("({of} as {rest})"),
-            ("binary", [a, b]) => format!("({a} {rest} {b})"),
+            (Op::Cast(ty), [of]) => format!("({of} as {ty})"),
+            (Op::Binary(operator), [a, b]) => format!("({a} {operator} {b})"),
             _ => return None,
         })
     }
 }
 
-fn reasons(term: &FlatTerm<SymbolLang>, out: &mut BTreeSet<String>) {
+fn reasons(term: &FlatTerm<Node>, out: &mut BTreeSet<String>) {
     out.extend(term.backward_rule.iter().chain(&term.forward_rule).map(|r| r.to_string()));
     term.children.iter().for_each(|c| reasons(c, out));
 }

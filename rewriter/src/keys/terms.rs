@@ -4,11 +4,12 @@
 //! recorded, so that expressions can be printed again. Closures, macros and blocks become opaque functions of their
 //! variables, named by their text.
 
-use super::{ARGUMENT, Closure, Mode, Read, Term};
+use super::op::{Node, Op};
+use super::{Closure, Mode, Read, Term, names_argument};
 use crate::analysis::rust;
 use anabranch_lang::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Relation, Tokens, Version};
 use anabranch_lang::resolve::types::{INTEGERS, is_builtin};
-use egg::SymbolLang;
+use egg::Symbol;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,10 @@ type Names = BTreeMap<String, Term>;
 fn text(tokens: &impl ToTokens) -> String {
     let text = tokens.to_token_stream().to_string();
     if text.contains('"') { text } else { text.replace(" :: ", "::") }
+}
+
+fn symbol(tokens: &impl ToTokens) -> Symbol {
+    text(tokens).as_str().into()
 }
 
 /// A type without aliases and paths, and with one word for all addresses.
@@ -117,9 +122,8 @@ pub(crate) fn takes_its_type(e: &syn::Expr) -> bool {
     const OPEN: [&str; 6] = ["parse", "into", "try_into", "sum", "product", "collect"];
     const TRAITS: [&str; 7] = ["From", "TryFrom", "Into", "TryInto", "FromStr", "FromIterator", "Default"];
     let is_open = |name: &syn::Ident, types: TokenStream| {
-        let types = types.to_string();
         OPEN.iter().any(|open| name == open)
-            && (types.is_empty() || types.contains(" _ ") && name != "collect")
+            && (types.is_empty() || rust::words(&types).contains("_") && name != "collect")
     };
     let mut found = false;
     rust::parts(e, &mut |e| {
@@ -144,19 +148,19 @@ pub(crate) fn takes_its_type(e: &syn::Expr) -> bool {
 }
 
 impl Closure<'_> {
-    pub(super) fn node(&mut self, op: &str, children: &[Term]) -> Term {
+    pub(super) fn node(&mut self, op: Op, children: &[Term]) -> Term {
         let children = children.iter().map(|t| t.0).collect();
-        Term(self.graph.add(SymbolLang { op: op.into(), children }))
+        Term(self.graph.add(Node { op, children }))
     }
 
     pub(super) fn merge(&mut self, a: Term, b: Term, reason: &str) {
         self.graph.union_trusted(a.0, b.0, reason);
     }
 
-    /// A value of which nothing is known.
-    pub(crate) fn fresh(&mut self, what: &str) -> Term {
+    /// A new leaf that equals no other term.
+    pub(super) fn fresh(&mut self, op: fn(u32) -> Op) -> Term {
         self.fresh += 1;
-        self.node(&format!("{what} #{}", self.fresh), &[])
+        self.node(op(self.fresh), &[])
     }
 
     /// A variable of the rule.
@@ -164,7 +168,7 @@ impl Closure<'_> {
         if let Some(known) = self.vars.get(name) {
             return *known;
         }
-        let term = self.node(&format!("var {name}"), &[]);
+        let term = self.node(Op::Variable(name.into()), &[]);
         self.vars.insert(name.to_owned(), term);
         term
     }
@@ -193,7 +197,7 @@ impl Closure<'_> {
         }
         match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
             Ok(parsed) => self.rust(&parsed, &names),
-            Err(_) => self.fresh("text"),
+            Err(_) => self.unknown(),
         }
     }
 
@@ -202,10 +206,10 @@ impl Closure<'_> {
             Hole::Lookup { rel, args, place } => {
                 let mut columns: Vec<Term> = args.iter().map(|a| self.expr(a)).collect();
                 let relation = self.p.relation(*rel);
-                let row = self.node(&format!("lookup {}", relation.name), &columns);
+                let row = self.node(Op::Lookup(*rel), &columns);
                 let keys = columns.len();
                 while columns.len() < relation.columns.len() {
-                    let any = self.fresh("any");
+                    let any = self.unknown();
                     columns.push(any);
                 }
                 let wild = (0..columns.len()).map(|i| i >= keys).collect();
@@ -225,21 +229,21 @@ impl Closure<'_> {
                 use AggregateFn::{Choose, Max, MaxBy, Min, MinBy};
                 let picked = a.args.iter().map(|e| self.expr(e)).collect::<Vec<_>>().pop();
                 let picks = self.picks && matches!(a.function, Choose | Min | Max | MinBy | MaxBy);
-                picked.filter(|_| picks).unwrap_or_else(|| self.fresh("aggregate"))
+                picked.filter(|_| picks).unwrap_or_else(|| self.unknown())
             }
             Hole::Unique => {
-                let id = self.node(&format!("unique {} {i}", e.leaf.0), &[]);
+                let id = self.node(Op::Unique(e.leaf.0, i), &[]);
                 if let Some(driver) = self.driver {
-                    let (drawn, inherited) = (self.node("route", &[id]), self.node("route", &[driver]));
+                    let (drawn, inherited) = (self.node(Op::Route, &[id]), self.node(Op::Route, &[driver]));
                     self.merge(drawn, inherited, "`unique()` is routed like the first column of its event");
                 }
                 id
             }
             Hole::NowMs => {
                 self.reads_clock = true;
-                self.node("now_ms", &[])
+                self.node(Op::NowMs, &[])
             }
-            Hole::Random => self.fresh("random"),
+            Hole::Random => self.unknown(),
         }
     }
 
@@ -269,8 +273,7 @@ impl Closure<'_> {
     pub(crate) fn mistypes(&self, relation: &Relation, columns: &[Term], routing: &Expr) -> bool {
         let mut used = relation.columns.iter().zip(columns).filter(|(c, _)| routing.vars.contains(&c.name));
         // Of a `Req`, only the arguments count that the routing names.
-        let text = crate::routing::plain(routing);
-        let counts = |argument: &str| text.contains(&format!(".{ARGUMENT}{argument}"));
+        let counts = |argument: &str| names_argument(routing, argument);
         used.any(|(c, term)| self.two_types_within(*term, &c.ty, routing.var.is_some(), &counts))
     }
 
@@ -304,16 +307,15 @@ impl Closure<'_> {
         let (mut seen, mut open) = (BTreeSet::new(), vec![(self.graph.find(term.0), false)]);
         while let Some((class, calculated)) = open.pop() {
             let nodes = &self.graph[class].nodes;
-            let count = |word: &str| nodes.iter().filter(|node| node.op.as_str().starts_with(word)).count();
+            let constants = nodes.iter().filter(|node| node.op.is_constant()).count();
             // Rules cannot calculate with these.
-            let unnamed = count("column ") + count(&format!("field {ARGUMENT}"));
-            if calculated && count("const ") > 0 && nodes.len() > count("const ") + unnamed + 1 {
+            let unnamed =
+                nodes.iter().filter(|node| matches!(node.op, Op::Column(_) | Op::Argument(_))).count();
+            if calculated && constants > 0 && nodes.len() > constants + unnamed + 1 {
                 return true;
             }
             for node in nodes {
-                let keeps = ["tuple", "ctor ", "field ", "part ", "pattern "]
-                    .iter()
-                    .any(|word| node.op.as_str().starts_with(word));
+                let keeps = node.op.is_construction() || node.op.is_projection();
                 let children =
                     node.children.iter().map(|child| (self.graph.find(*child), calculated || !keeps));
                 open.extend(children.filter(|child| seen.insert(*child)));
@@ -325,24 +327,20 @@ impl Closure<'_> {
     /// The classes among a value and its components, at any depth, that are known to equal a constant expression. The
     /// components of a `Req` are the arguments that `arguments` selects.
     fn constants_in(&self, term: Term, arguments: &dyn Fn(&str) -> bool) -> BTreeSet<egg::Id> {
-        let argument = format!("field {ARGUMENT}");
         let (mut parts, mut constants) = (BTreeSet::from([self.graph.find(term.0)]), BTreeSet::new());
         loop {
             let before = (parts.len(), constants.len());
             for (class, node) in self.graph.classes().flat_map(|c| c.nodes.iter().map(move |n| (c.id, n))) {
-                let op = node.op.as_str();
-                let begins = |words: &[&str]| words.iter().any(|word| op.starts_with(word));
+                let is_opaque = matches!(node.op, Op::Opaque(_));
+                let is_excluded = matches!(node.op, Op::Argument(name) if !arguments(name.as_str()));
                 let children: Vec<egg::Id> = node.children.iter().map(|id| self.graph.find(*id)).collect();
-                if begins(&["tuple", "ctor ", "opaque "]) && parts.contains(&class) {
+                if (node.op.is_construction() || is_opaque) && parts.contains(&class) {
                     parts.extend(&children);
                 }
-                if begins(&["field ", "part ", "pattern "])
-                    && op.strip_prefix(&argument).is_none_or(arguments)
-                    && children.iter().any(|of| parts.contains(of))
-                {
+                if node.op.is_projection() && !is_excluded && children.iter().any(|of| parts.contains(of)) {
                     parts.insert(class);
                 }
-                let is_leaf = begins(&["const ", "opaque "]);
+                let is_leaf = node.op.is_constant() || is_opaque;
                 if (is_leaf || !children.is_empty()) && children.iter().all(|child| constants.contains(child))
                 {
                     constants.insert(class);
@@ -392,19 +390,17 @@ impl Closure<'_> {
         let (e, ..) = bare(e);
         match e {
             // The parts of a tuple have their own types.
-            _ if !matches!(e, syn::Expr::Tuple(_)) && takes_its_type(e) => self.fresh("untyped"),
+            _ if !matches!(e, syn::Expr::Tuple(_)) && takes_its_type(e) => self.unknown(),
             syn::Expr::Path(p) => {
                 let name = text(p);
                 match names.get(&name) {
                     Some(term) => *term,
-                    None => self.node(&format!("const {name}"), &[]),
+                    None => self.node(Op::Constant(name.as_str().into()), &[]),
                 }
             }
-            syn::Expr::Lit(l) => self.node(&format!("const {}", text(l)), &[]),
-            syn::Expr::Tuple(t) => self.apply("tuple".into(), t.elems.iter(), names),
-            syn::Expr::Field(f) => {
-                self.apply(format!("field {}", text(&f.member)), [&*f.base].into_iter(), names)
-            }
+            syn::Expr::Lit(l) => self.node(Op::Constant(symbol(l)), &[]),
+            syn::Expr::Tuple(t) => self.apply(Op::Tuple, t.elems.iter(), names),
+            syn::Expr::Field(f) => self.apply(Op::member(&f.member), [&*f.base].into_iter(), names),
             syn::Expr::Call(c) => {
                 let syn::Expr::Path(path) = &*c.func else { return self.opaque(e, names) };
                 let function = text(path);
@@ -418,27 +414,25 @@ impl Closure<'_> {
                 {
                     self.functions.insert(function.clone());
                 }
-                let op = if made { format!("ctor {function}") } else { format!("call {function}") };
+                let op = if made { Op::Constructor(symbol(path)) } else { Op::Call(symbol(path)) };
                 self.apply(op, c.args.iter(), names)
             }
             syn::Expr::MethodCall(m) => {
                 self.functions.extend(rust::called(e).filter(|passed| !names.contains_key(passed)));
                 let turbofish = m.turbofish.as_ref().map(text).unwrap_or_default();
-                let op = format!("method {}{turbofish}", m.method);
+                let op = Op::Method(format!("{}{turbofish}", m.method).as_str().into());
                 self.apply(op, std::iter::once(&*m.receiver).chain(&m.args), names)
             }
             syn::Expr::Binary(b) => {
-                self.apply(format!("binary {}", text(&b.op)), [&*b.left, &*b.right].into_iter(), names)
+                self.apply(Op::Binary(symbol(&b.op)), [&*b.left, &*b.right].into_iter(), names)
             }
-            syn::Expr::Unary(u) => {
-                self.apply(format!("unary {}", text(&u.op)), [&*u.expr].into_iter(), names)
-            }
-            syn::Expr::Cast(c) => self.apply(format!("as {}", text(&c.ty)), [&*c.expr].into_iter(), names),
+            syn::Expr::Unary(u) => self.apply(Op::Unary(symbol(&u.op)), [&*u.expr].into_iter(), names),
+            syn::Expr::Cast(c) => self.apply(Op::Cast(symbol(&c.ty)), [&*c.expr].into_iter(), names),
             _ => self.opaque(e, names),
         }
     }
 
-    fn apply<'e>(&mut self, op: String, args: impl Iterator<Item = &'e syn::Expr>, names: &Names) -> Term {
+    fn apply<'e>(&mut self, op: Op, args: impl Iterator<Item = &'e syn::Expr>, names: &Names) -> Term {
         let mut children = Vec::new();
         let mut around = Vec::new();
         for arg in args {
@@ -446,7 +440,7 @@ impl Closure<'_> {
             let (_, before, behind) = bare(arg);
             around.push((before, behind));
         }
-        let term = self.node(&op, &children);
+        let term = self.node(op, &children);
         self.shapes.entry(op).or_default().push((children, around));
         term
     }
@@ -456,7 +450,7 @@ impl Closure<'_> {
         let free = anabranch_lang::expr::free(e);
         let found: Vec<Term> = free.iter().filter_map(|f| names.get(&f.ident.to_string()).copied()).collect();
         rust::parts(e, &mut |part| self.functions.extend(rust::called(part)));
-        self.node(&format!("opaque {}", text(e)), &found)
+        self.node(Op::Opaque(symbol(e)), &found)
     }
 
     /// Adds the equations that follow from a value matching a pattern.
@@ -491,7 +485,7 @@ impl Closure<'_> {
                 match vars.get(&name) {
                     Some(var) => self.merge(*var, value, reason),
                     None => {
-                        let constant = self.node(&format!("const {name}"), &[]);
+                        let constant = self.node(Op::Constant(name.as_str().into()), &[]);
                         self.merge(constant, value, reason);
                     }
                 }
@@ -500,17 +494,17 @@ impl Closure<'_> {
                 }
             }
             syn::Pat::Lit(p) => {
-                let constant = self.node(&format!("const {}", text(p)), &[]);
+                let constant = self.node(Op::Constant(symbol(p)), &[]);
                 self.merge(constant, value, reason);
             }
-            syn::Pat::Tuple(p) => self.parts("tuple", p.elems.iter(), value, vars),
+            syn::Pat::Tuple(p) => self.parts(Op::Tuple, p.elems.iter(), value, vars),
             syn::Pat::TupleStruct(p) => {
-                self.parts(&format!("ctor {}", text(&p.path)), p.elems.iter(), value, vars);
+                self.parts(Op::Constructor(symbol(&p.path)), p.elems.iter(), value, vars);
             }
             syn::Pat::Struct(p) => {
                 for field in &p.fields {
-                    let op = format!("part {}.{}", text(&p.path), text(&field.member));
-                    let part = self.node(&op, &[value]);
+                    let op = Op::StructPart(symbol(&p.path), symbol(&field.member));
+                    let part = self.node(op, &[value]);
                     self.pattern(&field.pat, part, vars);
                 }
             }
@@ -519,24 +513,27 @@ impl Closure<'_> {
             _ => {
                 for name in anabranch_lang::expr::bound(pattern) {
                     let Some(var) = vars.get(&name.to_string()) else { continue };
-                    let part = self.node(&format!("pattern {} {name}", text(pattern)), &[value]);
+                    let part = self.node(Op::Binding(symbol(pattern), symbol(&name)), &[value]);
                     self.merge(*var, part, reason);
                 }
             }
         }
     }
 
-    fn parts<'e>(&mut self, op: &str, items: impl Iterator<Item = &'e syn::Pat>, value: Term, vars: &Names) {
+    fn parts<'e>(&mut self, op: Op, items: impl Iterator<Item = &'e syn::Pat>, value: Term, vars: &Names) {
         let items: Vec<&syn::Pat> = items.collect();
-        self.constructors.insert(op.to_owned());
+        self.constructors.insert(op);
         let whole = !items.iter().any(|p| matches!(p, syn::Pat::Rest(_)));
         let mut children = Vec::new();
         for (i, item) in items.iter().enumerate() {
             if matches!(item, syn::Pat::Rest(_)) {
                 break;
             }
-            let get = if op == "tuple" { format!("field {i}") } else { format!("part {op}.{i}") };
-            let part = self.node(&get, &[value]);
+            let get = match op {
+                Op::Constructor(path) => Op::ConstructorPart(path, i),
+                _ => Op::Element(i),
+            };
+            let part = self.node(get, &[value]);
             children.push(part);
             self.pattern(item, part, vars);
         }

@@ -323,11 +323,10 @@ fn answer(rule: &Rule) -> Option<(&Expr, Vec<&Expr>)> {
 /// client follows the second one too.
 fn alike(a: &Rule, b: &Rule) -> bool {
     let says = |r: &Rule| -> Option<Vec<String>> {
-        // Two nodes may respond. Search by words, to also find names that `format!` captures.
+        // Two nodes may respond.
         let of_node = |e: &Expr| {
-            let text = e.tokens.0.to_string();
-            text.split(|c: char| !c.is_alphanumeric() && c != '_')
-                .any(|word| matches!(word, "me" | "partition"))
+            let words = crate::analysis::rust::words(e.tokens.stream());
+            ["me", "partition", "r#me", "r#partition"].iter().any(|word| words.contains(*word))
         };
         let constant = |e: &&Expr| e.vars.is_empty() && e.holes.is_empty() && !of_node(e);
         let (_, said) = answer(r)?;

@@ -1,6 +1,6 @@
 //! The effects of a rule that matter when it moves to another node. All proof obligations read this table.
 
-use crate::analysis::rust::each;
+use crate::analysis::rust::{calls_method, each};
 use crate::analysis::{sides, walk};
 use anabranch_lang::expr;
 use anabranch_lang::ir::query::head_exprs;
@@ -237,9 +237,9 @@ fn partitions(tokens: TokenStream, role: &str, own: bool) -> Option<String> {
     if own && is_used("partition") {
         return Some("partition".into());
     }
-    let text = crate::routing::spaced(&tokens);
-    let asked = ["partitions", "partition_of"].map(|method| format!("{role}.{method}"));
-    is_used(role).then(|| asked.into_iter().find(|call| text.contains(call)).unwrap_or_else(|| role.into()))
+    let mut methods = ["partitions", "partition_of"].into_iter();
+    let called = methods.find(|method| calls_method(&tokens, role, method));
+    is_used(role).then(|| called.map_or_else(|| role.into(), |method| format!("{role}.{method}")))
 }
 
 /// Replaces a name by `()` wherever one of these methods is called on it.

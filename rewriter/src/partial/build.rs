@@ -19,6 +19,7 @@ use super::totals::{self, Write};
 use crate::analysis::rust::may_panic;
 use crate::analysis::walk::{self, head_exprs_mut, rename_in, rename_in_expr};
 use crate::routing::is_input;
+use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::fresh;
 use anabranch_lang::ir::{
     Aggregate, AggregateFn, Atom, Column, Combination, Delivery, Expr, Head, Hole, Literal, Pattern, Place,
@@ -27,8 +28,27 @@ use anabranch_lang::ir::{
 use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The rewritten protocol, or the errors in its text.
-pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -> Result<Protocol, String> {
+/// Why no protocol could be built.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BuildError {
+    #[error("`{0}` is not available as a role name")]
+    SequencerName(String),
+    /// The generated text has errors. `uses` are its uses of modules.
+    #[error("{}\n{}", lines(.errors), lines(.uses))]
+    Invalid { errors: Vec<Diagnostic>, uses: Vec<String> },
+}
+
+fn lines(items: &[impl ToString]) -> String {
+    Vec::from_iter(items.iter().map(ToString::to_string)).join("\n")
+}
+
+/// The rewritten protocol.
+pub(super) fn build(
+    p: &Protocol,
+    role: RoleId,
+    d: &Division,
+    sequencer: &str,
+) -> Result<Protocol, BuildError> {
     let mut b = Builder::new(p, role, d, sequencer)?;
     b.roles();
     b.copies();
@@ -38,10 +58,8 @@ pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -
     b.reset_once();
     b.sealing();
     b.steps();
-    anabranch_lang::with_modules(&b.out, include_str!("sequencer.anabranch"), &b.uses).map_err(|errors| {
-        let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        format!("{}\n{}", errors.join("\n"), b.uses.join("\n"))
-    })
+    anabranch_lang::with_modules(&b.out, include_str!("sequencer.anabranch"), &b.uses)
+        .map_err(|errors| BuildError::Invalid { errors, uses: b.uses })
 }
 
 /// The names that the modules share.
@@ -118,10 +136,15 @@ fn counting(name: &str, place: Place) -> Column {
 }
 
 impl<'d> Builder<'d> {
-    fn new(p: &'d Protocol, role: RoleId, d: &'d Division, sequencer: &str) -> Result<Builder<'d>, String> {
+    fn new(
+        p: &'d Protocol,
+        role: RoleId,
+        d: &'d Division,
+        sequencer: &str,
+    ) -> Result<Builder<'d>, BuildError> {
         let mut free = fresh::Names::of(p);
         if !free.is_free(sequencer) {
-            return Err(format!("`{sequencer}` is not available as a role name"));
+            return Err(BuildError::SequencerName(sequencer.into()));
         }
         let steps = free.stem(sequencer);
         free.take(sequencer);

@@ -33,7 +33,7 @@ pub(super) fn refuse(
     for (place, text) in notes {
         diagnostic = diagnostic.label(place.0, text.clone());
     }
-    Box::new(Refusal { item: Item { rewrite, name }, diagnostic })
+    Box::new(Refusal::new(Item { rewrite, name }, diagnostic))
 }
 
 /// Checks every item, and returns the evidence.

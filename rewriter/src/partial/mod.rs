@@ -158,13 +158,13 @@ fn divide(p: &Protocol, role: RoleId, key: &str, with_totals: bool) -> Result<Di
         let diagnostic =
             Diagnostic::error("partial", r.place.0, format!("`{}` is partitioned already", r.name))
                 .help("to change the key, partition the original");
-        return Err(Box::new(Refusal { item: item("divided"), diagnostic }));
+        return Err(Box::new(Refusal::new(item("divided"), diagnostic)));
     }
     Division::of(p, role, &Key::parse(p, role, key), with_totals).ok_or_else(|| {
         let message = format!("no relation of `{}` can be routed by `{key}`", r.name);
         let diagnostic = Diagnostic::error("partial", r.place.0, message)
             .help("a key is a column, `relation.column` or `relation by expression`");
-        Box::new(Refusal { item: item("key"), diagnostic })
+        Box::new(Refusal::new(item("key"), diagnostic))
     })
 }
 
@@ -174,9 +174,9 @@ fn crossing_ghost(p: &Protocol, ghost: RelId) -> Box<Refusal> {
         format!("the ghost `{}` spans keys, and cannot be left out: its `on` block calculates", ghost.name);
     let diagnostic = Diagnostic::error("partial", ghost.place.0, message)
         .help("write the ghost's rules, and those of ghosts that read it, outside of the block");
-    Box::new(Refusal { item: Item { rewrite: "partial", name: "checks" }, diagnostic })
+    Box::new(Refusal::new(Item { rewrite: "partial", name: "checks" }, diagnostic))
 }
 
-fn failed(p: &Protocol, error: &str) -> Box<Refusal> {
+fn failed(p: &Protocol, error: &build::BuildError) -> Box<Refusal> {
     crate::split::bug(p, &format!("the result is not a valid protocol: {error}")).refuse(NAME)
 }

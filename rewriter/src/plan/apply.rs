@@ -3,9 +3,9 @@
 use super::origin::in_source;
 use super::{Plan, Rewrite};
 use crate::analysis::{Violation, fate};
-use crate::split_message::{SplitMessage, split_message};
+use crate::split_message::split_message;
 use crate::{
-    Justification, Moved, Outcome, Refusal, Rewritten, carry, cohash, cuts, hoist, naming, partial, shard,
+    Justification, Moved, Outcome, Refusal, Rewritten, carry, cohash, hoist, naming, partial, shard,
 };
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::effects;
@@ -85,7 +85,7 @@ pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
     let written: Vec<Rewrite> = plan.steps.iter().map(|step| step.rewrite.clone()).collect();
     // The comparison of sharded protocols has no faults, so it would not test the other steps.
     if let Some(step) =
-        written.iter().position(|step| step.name() == shard::NAME).filter(|_| written.len() > 1)
+        written.iter().position(|step| matches!(step, Rewrite::Shard(_))).filter(|_| written.len() > 1)
     {
         let against = Violation::new("whole", base.place, "`shard` must be the only step of its plan")
             .help("remove the other steps: more shards gain more than they would");
@@ -135,9 +135,7 @@ fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Proto
 fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     let heads = steps.iter().flat_map(|step| match step {
         Rewrite::Naming(naming) => vec![naming.head.clone()],
-        Rewrite::Split(name, cut) if cuts::named(name).is_some() => {
-            cut.heads.iter().map(|h| h.head.clone()).collect()
-        }
+        Rewrite::Split(_, cut) => cut.heads.iter().map(|h| h.head.clone()).collect(),
         _ => Vec::new(),
     });
     let heads: BTreeSet<String> = heads.collect();
@@ -155,14 +153,19 @@ pub fn apply_rewrite(p: &Protocol, rewrite: &Rewrite) -> Outcome {
         let done = rewritten(&effects::pinned(p), rewrite)?;
         Ok(Rewritten { protocol: effects::unpinned(&done.protocol), ..done })
     };
-    caught(apply).unwrap_or_else(|panic| Err(crate::split::bug(p, &panic).refuse(rewrite.name())))
+    caught(apply).unwrap_or_else(|panic| Err(crate::split::bug(p, &panic.to_string()).refuse(rewrite.name())))
 }
 
-pub(super) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+/// A panic of the rewriter, with its message.
+#[derive(Debug, thiserror::Error)]
+#[error("the rewriter panicked: {0}")]
+pub(super) struct Panicked(String);
+
+pub(super) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).map_err(|panic| {
         let text =
             panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        format!("the rewriter panicked: {}", text.unwrap_or_default())
+        Panicked(text.unwrap_or_default().to_owned())
     })
 }
 
@@ -171,42 +174,38 @@ fn rewritten(p: &Protocol, rewrite: &Rewrite) -> Outcome {
         let against = Violation::new("whole", p.place, format!("`{}` is already sharded", p.name));
         return Err(against.help("give its deployment more shards instead").refuse(rewrite.name()));
     }
-    // No rule changes, so nothing below applies. In particular, responses stay `early`.
-    if let Some(wanted) = shard::Shard::of(rewrite) {
-        return shard::shard(p, &wanted);
-    }
-    // All rules stay in their nodes, and messages keep their keys.
-    if let Some(wanted) = SplitMessage::of(rewrite) {
-        let done = split_message(p, &wanted)?;
-        return crate::obligations::keeps_types(p, &done.protocol)
-            .map(|()| done)
-            .map_err(|why| why.refuse(rewrite.name()));
-    }
     let mut done = match rewrite {
-        Rewrite::Naming(wanted) => naming(p, wanted),
+        // No rule changes, so nothing below applies. In particular, responses stay `early`.
+        Rewrite::Shard(step) => return shard::shard(p, step),
         // It separates no rules, so nothing below applies.
-        Rewrite::Split(hoist::NAME, cut) => return hoist::hoist(p, cut),
-        Rewrite::Split(name, cut) => match cuts::named(name) {
-            Some((_, split, _)) => split(p, cut),
-            None => unreachable!("`{name}` is in no list of decouplings"),
-        },
-        Rewrite::Partial { role, key, sequencer } => {
-            partial::partial(p, find(p, role, "partial")?, key, sequencer)
+        Rewrite::Hoist(step) => return hoist::hoist(p, step),
+        // All rules stay in their nodes, and messages keep their keys.
+        Rewrite::SplitMessage(step) => {
+            let done = split_message(p, step)?;
+            crate::obligations::keeps_types(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
+            return Ok(done);
         }
-        Rewrite::Cohash { role, key, assume } => match carry::key_of(rewrite) {
-            Some(key) => carry::carry(p, find(p, role, carry::NAME)?, key, *assume),
-            None => cohash::assuming(p, find(p, role, "cohash")?, key, *assume),
-        },
+        Rewrite::Naming(step) => naming(p, step),
+        Rewrite::Split(decoupling, cut) => decoupling.apply(p, cut),
+        Rewrite::Cohash { role, key, assume } => {
+            cohash::assuming(p, find(p, role, cohash::NAME)?, key, *assume)
+        }
+        Rewrite::Carry { role, key, assume } => carry::carry(p, find(p, role, carry::NAME)?, key, *assume),
+        Rewrite::Partial { role, key, sequencer } => {
+            partial::partial(p, find(p, role, partial::NAME)?, key, sequencer)
+        }
     }?;
     for keeps in [fate::keeps_disks, crate::obligations::keeps_types, crate::obligations::keeps_inputs_whole]
     {
         keeps(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
     }
-    if carry::key_of(rewrite).is_none() {
+    if !matches!(rewrite, Rewrite::Carry { .. }) {
         declare_keys(p, &mut done.protocol);
     }
-    if !matches!(rewrite, Rewrite::Naming(_)) {
-        answer_later(p, rewrite.role(), &mut done.protocol);
+    if !matches!(rewrite, Rewrite::Naming(_))
+        && let Some(role) = rewrite.role()
+    {
+        answer_later(p, role, &mut done.protocol);
     }
     Ok(done)
 }
@@ -250,6 +249,6 @@ fn find(p: &Protocol, name: &str, rewrite: &'static str) -> Result<RoleId, Box<R
         let names: Vec<String> = p.roles.iter().map(|r| format!("`{}`", r.name)).collect();
         let diagnostic = Diagnostic::error("role", p.place.0, format!("there is no role `{name}`"))
             .help(format!("the roles are {}", names.join(", ")));
-        Box::new(Refusal { item: crate::Item { rewrite, name: "role" }, diagnostic })
+        Box::new(Refusal::new(crate::Item { rewrite, name: "role" }, diagnostic))
     })
 }

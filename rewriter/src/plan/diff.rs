@@ -1,6 +1,6 @@
 //! A derivation as diffs of canonical text, one for each rewrite.
 
-use super::Applied;
+use super::{Applied, Rewrite};
 use similar::TextDiff;
 
 /// A unified diff of what a step changed, with the step as its heading.
@@ -13,10 +13,14 @@ pub fn unified(step: &Applied) -> String {
 /// A name for a step's file: `01-functional-requester.diff`.
 pub fn file_name(n: usize, step: &Applied) -> String {
     let subject = match &step.rewrite {
-        super::Rewrite::Naming(naming) => naming.event.as_str(),
-        super::Rewrite::Split(_, cut) => &cut.part,
-        super::Rewrite::Cohash { role, .. } | super::Rewrite::Partial { role, .. } => role,
+        Rewrite::Naming(naming) => naming.event.clone(),
+        Rewrite::Hoist(_) => String::new(),
+        Rewrite::SplitMessage(split) => split.into.clone(),
+        Rewrite::Split(_, cut) => cut.part.clone(),
+        Rewrite::Cohash { role, .. } | Rewrite::Carry { role, .. } | Rewrite::Partial { role, .. } => {
+            role.clone()
+        }
+        Rewrite::Shard(shard) => shard.key.to_string(),
     };
-
     format!("{:02}-{}-{subject}.diff", n + 1, step.rewrite.name())
 }

@@ -64,18 +64,19 @@
 
 use super::{Plan, Rewrite, Size, Step};
 use crate::cohash::Assume;
-use crate::cuts::{self, Costs};
+use crate::hoist::{self, Hoist};
 use crate::shard::{self, Shard};
 use crate::split_message::{self, SplitMessage};
-use crate::{Cut, Naming, carry};
+use crate::{Cut, Decoupling, Moved, Naming, carry};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt::Write;
 use std::ops::Range;
 use toml::Spanned;
 
 /// An error in a plan file.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct PlanError {
     /// The error message.
     pub message: String,
@@ -94,13 +95,6 @@ impl PlanError {
         Some((line, before[before.rfind('\n').map_or(0, |i| i + 1)..].chars().count() + 1))
     }
 }
-
-impl fmt::Display for PlanError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-impl std::error::Error for PlanError {}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -142,7 +136,7 @@ struct RawStep {
 
 /// The names of all rewrites, for error messages.
 fn rewrites() -> String {
-    let split = cuts::DECOUPLINGS.iter().map(|(name, ..)| format!("`{name}`"));
+    let split = Decoupling::ALL.map(|decoupling| format!("`{}`", decoupling.name()));
     let all: Vec<String> = ["`naming`".into(), "`hoist`".into(), "`split_message`".into()]
         .into_iter()
         .chain(split)
@@ -182,16 +176,16 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
     let place = raw.span();
     let raw = raw.into_inner();
     let kind = raw.rewrite.get_ref().as_str();
-    let split = cuts::named(kind);
+    let decoupling = Decoupling::named(kind);
     let allowed: &[&str] = match kind {
         "naming" => &["role", "head", "rules", "event"],
-        "hoist" => &["role", "move"],
+        hoist::NAME => &["role", "move"],
         split_message::NAME => &["role", "message", "into", "move"],
         "cohash" | carry::NAME => &["role", "key", "assume"],
         "partial" => &["role", "key", "sequencer"],
         shard::NAME => &["key", "per_shard"],
-        _ if matches!(split, Some((.., Costs::Time))) => &["role", "part", "move", "general"],
-        _ if split.is_some() => &["role", "part", "move"],
+        _ if decoupling.is_some_and(Decoupling::delays_responses) => &["role", "part", "move", "general"],
+        _ if decoupling.is_some() => &["role", "part", "move"],
         other => {
             let message = format!("there is no rewrite `{other}`: write {}", rewrites());
             return Err(PlanError::at(raw.rewrite.span(), message));
@@ -231,8 +225,20 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
     };
     if kind == shard::NAME {
         let per_shard = raw.per_shard.map(Spanned::into_inner).unwrap_or_default();
-        return Ok(Step { rewrite: Shard { key: need(raw.key, "key")?, per_shard }.into(), place });
+        let key = need(raw.key, "key")?.as_str().into();
+        return Ok(Step { rewrite: Rewrite::Shard(Shard { key, per_shard }), place });
     }
+    let moved = |purpose: &str| -> Result<Vec<Moved>, PlanError> {
+        let heads = raw.heads.as_deref().unwrap_or_default();
+        if heads.is_empty() {
+            let message = format!("`{kind}` needs `move`: the heads {purpose}");
+            return Err(PlanError::at(raw.rewrite.span(), message));
+        }
+        let parse = |head: &Spanned<String>| {
+            head.get_ref().parse::<Moved>().map_err(|error| PlanError::at(head.span(), error.to_string()))
+        };
+        heads.iter().map(parse).collect()
+    };
     let role = need(raw.role, "role")?;
     let rewrite = match kind {
         "naming" => Rewrite::Naming(Naming {
@@ -255,7 +261,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
             }
             let key = need(raw.key, "key")?;
             if kind == carry::NAME {
-                carry::step(&role, &key, assume)
+                Rewrite::Carry { role, key, assume }
             } else {
                 Rewrite::Cohash { role, key, assume }
             }
@@ -265,93 +271,83 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
             key: need(raw.key, "key")?,
             sequencer: need(raw.sequencer, "sequencer")?,
         },
+        hoist::NAME => Rewrite::Hoist(Hoist { role, heads: moved("that a later step will move")? }),
+        split_message::NAME => Rewrite::SplitMessage(SplitMessage {
+            role,
+            heads: moved("whose rules read the new message")?,
+            message: need(raw.message, "message")?,
+            into: need(raw.into, "into")?,
+        }),
         _ => {
-            let part = if split.is_some() { need(raw.part, "part")? } else { String::new() };
-            let moved = raw.heads.unwrap_or_default();
-            if moved.is_empty() {
-                let message = match split {
-                    Some(_) => format!("`{kind}` needs `move`: the heads whose rules go to `{part}`"),
-                    None if kind == split_message::NAME => {
-                        format!("`{kind}` needs `move`: the heads whose rules read the new message")
-                    }
-                    None => format!("`{kind}` needs `move`: the heads that a later step will move"),
-                };
-                return Err(PlanError::at(raw.rewrite.span(), message));
-            }
-            let mut heads = Vec::new();
-            for head in moved {
-                let parsed = head
-                    .get_ref()
-                    .parse()
-                    .map_err(|e: crate::BadHead| PlanError::at(head.span(), e.to_string()))?;
-                heads.push(parsed);
-            }
-            if kind == split_message::NAME {
-                let (message, into) = (need(raw.message, "message")?, need(raw.into, "into")?);
-                return Ok(Step { rewrite: SplitMessage::new(&role, &message, &into, heads).into(), place });
-            }
+            let decoupling = decoupling.expect("unknown rewrites were rejected above");
+            let part = need(raw.part, "part")?;
+            let heads = moved(&format!("whose rules go to `{part}`"))?;
             let general = raw.general.is_some_and(Spanned::into_inner);
-            let name = split.map_or(crate::hoist::NAME, |(name, ..)| name);
-            Rewrite::Split(name, Cut { role, part, heads, general, force: false })
+            Rewrite::Split(decoupling, Cut { role, part, heads, general, force: false })
         }
     };
     Ok(Step { rewrite, place })
 }
 
+fn quote(text: &str) -> String {
+    toml::Value::String(text.to_owned()).to_string()
+}
+
+/// Prints the `[[step]]` table of one rewrite.
+pub(crate) fn write_step(rewrite: &Rewrite) -> String {
+    let list = |heads: &[Moved]| {
+        format!("[{}]", Vec::from_iter(heads.iter().map(|head| quote(&head.to_string()))).join(", "))
+    };
+    let mut fields = vec![("rewrite", quote(rewrite.name()))];
+    fields.extend(rewrite.role().map(|role| ("role", quote(role))));
+    match rewrite {
+        Rewrite::Naming(Naming { head, rules, event, .. }) => {
+            fields.push(("head", quote(head)));
+            fields.extend((!rules.is_empty()).then(|| ("rules", format!("{rules:?}"))));
+            fields.push(("event", quote(event)));
+        }
+        Rewrite::Hoist(Hoist { heads, .. }) => fields.push(("move", list(heads))),
+        Rewrite::SplitMessage(SplitMessage { message, into, heads, .. }) => {
+            fields.extend([("message", quote(message)), ("into", quote(into)), ("move", list(heads))]);
+        }
+        Rewrite::Split(decoupling, cut) => {
+            fields.extend([("part", quote(&cut.part)), ("move", list(&cut.heads))]);
+            if cut.general && decoupling.delays_responses() {
+                fields.push(("general", "true".into()));
+            }
+        }
+        Rewrite::Cohash { key, assume, .. } | Rewrite::Carry { key, assume, .. } => {
+            let words = [assume.clocks.then_some("clocks"), assume.crashes.then_some("crashes")];
+            let words: Vec<&str> = words.into_iter().flatten().collect();
+            fields.push(("key", quote(key)));
+            fields.extend((!words.is_empty()).then(|| ("assume", format!("{words:?}"))));
+        }
+        Rewrite::Partial { key, sequencer, .. } => {
+            fields.extend([("key", quote(key)), ("sequencer", quote(sequencer))]);
+        }
+        Rewrite::Shard(Shard { key, per_shard }) => {
+            fields.push(("key", quote(&key.to_string())));
+            if !per_shard.is_empty() {
+                fields.push(("per_shard", toml::Value::from(per_shard.clone()).to_string()));
+            }
+        }
+    }
+    let mut out = "[[step]]\n".to_owned();
+    for (name, value) in fields {
+        let _ = writeln!(out, "{name} = {value}");
+    }
+    out
+}
+
 /// Prints a plan. `parse(&write(plan))` equals the plan, except for source locations.
 pub fn write(plan: &Plan) -> String {
-    let quote = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let mut out = String::new();
     if let Some(protocol) = &plan.protocol {
         let _ = writeln!(out, "protocol = {}", quote(protocol));
     }
     let _ = writeln!(out, "name = {}", quote(&plan.name));
     for step in &plan.steps {
-        let rewrite = &step.rewrite;
-        let _ = writeln!(out, "\n[[step]]\nrewrite = {}", quote(rewrite.name()));
-        if let Some(Shard { key, per_shard }) = Shard::of(rewrite) {
-            let _ = writeln!(out, "key = {}", quote(&key));
-            if !per_shard.is_empty() {
-                let _ = writeln!(out, "per_shard = {}", toml::Value::from(per_shard));
-            }
-            continue;
-        }
-        let _ = writeln!(out, "role = {}", quote(rewrite.role()));
-        if let Some(SplitMessage { message, into, heads, .. }) = SplitMessage::of(rewrite) {
-            let heads = toml::Value::from(Vec::from_iter(heads.iter().map(ToString::to_string)));
-            let _ = writeln!(out, "message = {}\ninto = {}\nmove = {heads}", quote(&message), quote(&into));
-            continue;
-        }
-        match rewrite {
-            Rewrite::Naming(naming) => {
-                let _ = writeln!(out, "head = {}", quote(&naming.head));
-                if !naming.rules.is_empty() {
-                    let _ = writeln!(out, "rules = {:?}", naming.rules);
-                }
-                let _ = writeln!(out, "event = {}", quote(&naming.event));
-            }
-            Rewrite::Split(name, cut) => {
-                let heads: Vec<String> = cut.heads.iter().map(|h| quote(&h.to_string())).collect();
-                if !cut.part.is_empty() {
-                    let _ = writeln!(out, "part = {}", quote(&cut.part));
-                }
-                let _ = writeln!(out, "move = [{}]", heads.join(", "));
-                if cut.general && matches!(cuts::named(name), Some((.., Costs::Time))) {
-                    let _ = writeln!(out, "general = true");
-                }
-            }
-            Rewrite::Cohash { key, assume, .. } => {
-                let _ = writeln!(out, "key = {}", quote(carry::key_of(rewrite).unwrap_or(key)));
-                let words = [assume.clocks.then_some("clocks"), assume.crashes.then_some("crashes")];
-                let words: Vec<&str> = words.into_iter().flatten().collect();
-                if !words.is_empty() {
-                    let _ = writeln!(out, "assume = {words:?}");
-                }
-            }
-            Rewrite::Partial { key, sequencer, .. } => {
-                let _ = writeln!(out, "key = {}\nsequencer = {}", quote(key), quote(sequencer));
-            }
-        }
+        let _ = write!(out, "\n{}", write_step(&step.rewrite));
     }
     for (role, size) in &plan.roles {
         let _ = writeln!(out, "\n[roles.{role}]");

@@ -5,9 +5,10 @@
 
 use super::Rewrite;
 use super::origin::origin;
-use crate::{hoist, split_message};
+use crate::Moved;
 use anabranch_lang::ir::{Protocol, Rule};
 use std::collections::BTreeSet;
+use std::mem::{Discriminant, discriminant};
 
 /// Numbers of rules in the original protocol.
 type Origins = BTreeSet<usize>;
@@ -16,14 +17,14 @@ type Origins = BTreeSet<usize>;
 pub(super) enum Footprint {
     /// A decoupling, by whichever mechanism.
     Split { moved: Origins, kept: Origins },
-    /// Any other step: its name with its key, and the rules that it changes or partitions.
-    Change { kind: String, rules: Origins },
+    /// Any other step: its rewrite, its key if it has one, and the rules that it changes or partitions.
+    Change { rewrite: Discriminant<Rewrite>, key: Option<String>, rules: Origins },
 }
 
 impl Footprint {
     /// The protocols are [tagged](super::origin::tagged): the original, and those before and after the step.
     pub fn of(base: &Protocol, before: &Protocol, after: &Protocol, step: &Rewrite) -> Footprint {
-        let p = if matches!(step, Rewrite::Split(name, _) if !is_preparation(name)) { after } else { before };
+        let p = if matches!(step, Rewrite::Split(..)) { after } else { before };
         let head = |p: &Protocol, rule: &Rule| rule.head.relation().map(|rel| p.relation(rel).name.clone());
         let origins = |role: &str, heads: Option<Vec<&str>>| {
             let is_selected = |rule: &&Rule| {
@@ -48,17 +49,22 @@ impl Footprint {
             found
         };
         let (key, heads) = match step {
-            Rewrite::Split(name, cut) if is_preparation(name) => {
-                ("", Some(cut.heads.iter().map(|h| &*h.head).collect()))
-            }
             Rewrite::Split(_, cut) => {
                 let moved = origins(&cut.part, None);
                 return Footprint::Split { kept: &origins(&cut.role, None) - &moved, moved };
             }
-            Rewrite::Naming(naming) => ("", Some(vec![&*naming.head])),
-            Rewrite::Cohash { key, .. } | Rewrite::Partial { key, .. } => (&**key, None),
+            Rewrite::Naming(naming) => (None, Some(vec![&*naming.head])),
+            Rewrite::Hoist(hoist) => (None, Some(names(&hoist.heads))),
+            Rewrite::SplitMessage(split) => {
+                (None, Some([vec![&*split.message], names(&split.heads)].concat()))
+            }
+            Rewrite::Cohash { key, .. } | Rewrite::Carry { key, .. } | Rewrite::Partial { key, .. } => {
+                (Some(key.clone()), None)
+            }
+            Rewrite::Shard(_) => (None, None),
         };
-        Footprint::Change { kind: format!("{} {key}", step.name()), rules: origins(step.role(), heads) }
+        let rules = step.role().map(|role| origins(role, heads)).unwrap_or_default();
+        Footprint::Change { rewrite: discriminant(step), key, rules }
     }
 
     /// Whether this step does again what a refuted one did.
@@ -75,14 +81,15 @@ impl Footprint {
                 };
                 separates(moved, kept) || separates(kept, moved) && kept.is_disjoint(was_kept)
             }
-            (Footprint::Change { kind, rules }, Footprint::Change { kind: was, rules: changed }) => {
-                kind == was && !rules.is_disjoint(changed)
-            }
+            (
+                Footprint::Change { rewrite, key, rules },
+                Footprint::Change { rewrite: was, key: was_key, rules: changed },
+            ) => rewrite == was && key == was_key && !rules.is_disjoint(changed),
             _ => false,
         }
     }
 }
 
-fn is_preparation(name: &str) -> bool {
-    [hoist::NAME, split_message::NAME].contains(&name)
+fn names(heads: &[Moved]) -> Vec<&str> {
+    heads.iter().map(|moved| &*moved.head).collect()
 }

@@ -2,8 +2,7 @@
 
 use super::{Applied, Derivation, Rewrite};
 use crate::cohash::params;
-use crate::hoist;
-use crate::split_message::{self, SplitMessage};
+use crate::split_message;
 use anabranch_lang::ir::{Head, Protocol, RoleId, Rule};
 use std::collections::BTreeSet;
 
@@ -49,9 +48,9 @@ fn protocols(step: &Applied) -> Option<(Protocol, Protocol)> {
 }
 
 fn local(number: usize, step: &Applied) -> Option<LocalStep> {
-    let is_local = matches!(step.rewrite, Rewrite::Naming(_) | Rewrite::Split(hoist::NAME, _));
+    let is_local = matches!(step.rewrite, Rewrite::Naming(_) | Rewrite::Hoist(_));
     let (before, mut after) = (is_local || fixes_params(step)).then(|| protocols(step))??;
-    let (role, mut name) = (step.rewrite.role().to_owned(), format!("`{}`", step.rewrite.name()));
+    let (role, mut name) = (step.rewrite.role()?.to_owned(), format!("`{}`", step.rewrite.name()));
     if !is_local {
         let fixed = params::fixed_by(&before, &after);
         let id = RoleId(before.roles.iter().position(|r| r.name == role)? as u32);
@@ -62,12 +61,12 @@ fn local(number: usize, step: &Applied) -> Option<LocalStep> {
 
 /// `split_message` changes the receiver and each sender. Their ticks stay the same, except for the message's name.
 fn of_message(number: usize, step: &Applied) -> Option<Vec<LocalStep>> {
-    let wanted = SplitMessage::of(&step.rewrite)?;
+    let Rewrite::SplitMessage(split) = &step.rewrite else { return None };
     let (before, after) = protocols(step)?;
-    let after = split_message::rejoined(&before, &after, &wanted)?;
-    let sends = |rule: &&Rule| matches!(rule.head, Head::Send { rel, .. } if before.relation(rel).name == wanted.message);
+    let after = split_message::rejoined(&before, &after, split)?;
+    let sends = |rule: &&Rule| matches!(rule.head, Head::Send { rel, .. } if before.relation(rel).name == split.message);
     let senders = before.rules.iter().filter(sends).map(|rule| before.role(rule.role).name.clone());
-    let roles = BTreeSet::from_iter(senders.chain([wanted.role.clone()]));
+    let roles = BTreeSet::from_iter(senders.chain([split.role.clone()]));
     let name = format!("`{}`", split_message::NAME);
     let of_role = |role| LocalStep {
         step: number,

@@ -25,6 +25,11 @@ pub use apply::{Applied, Derivation, RefusedStep, apply, apply_rewrite};
 pub use file::{PlanError, parse};
 pub use local::LocalStep;
 
+use crate::cohash::Assume;
+use crate::hoist::Hoist;
+use crate::shard::Shard;
+use crate::split_message::SplitMessage;
+use crate::{Cut, Decoupling, Naming};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -60,22 +65,33 @@ pub struct Step {
 }
 
 /// A rewrite with its arguments.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Rewrite {
     /// Introduces an event for the contents of a message or response.
-    Naming(crate::Naming),
-    /// Moves rules to a part of their own, by the decoupling of this name ([`crate::cuts::DECOUPLINGS`]). The name
-    /// [`crate::hoist::NAME`] only prepares the cut. [`crate::shard::NAME`] stands for a [`Shard`](crate::shard::Shard), and
-    /// [`crate::split_message::NAME`] for a [`SplitMessage`](crate::split_message::SplitMessage).
-    Split(&'static str, crate::Cut),
-    /// Partitions a role by a key. [`crate::carry::step`] gives this variant too.
+    Naming(Naming),
+    /// Moves arithmetic into the prefix of its `on` block, so that the block's rules can be separated.
+    Hoist(Hoist),
+    /// Replaces a message by two, so that its readers can be separated.
+    SplitMessage(SplitMessage),
+    /// Moves rules to a part of their own.
+    Split(Decoupling, Cut),
+    /// Partitions a role by a key.
     Cohash {
         /// The role.
         role: String,
         /// The key, as [`crate::routing::Key`] reads it.
         key: String,
         /// The assumptions about what keys need not share.
-        assume: crate::cohash::Assume,
+        assume: Assume,
+    },
+    /// Partitions a role by a key, and moves rows between partitions for the inputs that have two keys.
+    Carry {
+        /// The role.
+        role: String,
+        /// The key: a column of the role's tables.
+        key: String,
+        /// The assumptions about what keys need not share.
+        assume: Assume,
     },
     /// Partitions a role by a key, with a sequencer for the state without that key.
     Partial {
@@ -86,34 +102,55 @@ pub enum Rewrite {
         /// The name of the new part.
         sequencer: String,
     },
+    /// Runs independent copies of the whole protocol.
+    Shard(Shard),
 }
 
 impl Rewrite {
     /// Partitions a role by a key, and assumes nothing.
     pub fn cohash(role: &str, key: &str) -> Rewrite {
-        Rewrite::Cohash { role: role.into(), key: key.into(), assume: Default::default() }
+        Rewrite::Cohash { role: role.into(), key: key.into(), assume: Assume::default() }
+    }
+    /// Partitions a role by a key with `carry`, and assumes nothing.
+    pub fn carry(role: &str, key: &str) -> Rewrite {
+        Rewrite::Carry { role: role.into(), key: key.into(), assume: Assume::default() }
     }
     /// Hoists the arithmetic of a role's blocks that have these heads.
     pub fn hoist(role: &str, heads: Vec<crate::Moved>) -> Rewrite {
-        let cut = crate::Cut { role: role.into(), part: String::new(), heads, general: false, force: false };
-        Rewrite::Split(crate::hoist::NAME, cut)
+        Rewrite::Hoist(Hoist { role: role.into(), heads })
     }
     /// The rewrite's name, as plans write it.
     pub fn name(&self) -> &'static str {
         match self {
             Rewrite::Naming(_) => "naming",
-            Rewrite::Split(name, _) => name,
-            Rewrite::Cohash { .. } if crate::carry::key_of(self).is_some() => crate::carry::NAME,
-            Rewrite::Cohash { .. } => "cohash",
-            Rewrite::Partial { .. } => "partial",
+            Rewrite::Hoist(_) => crate::hoist::NAME,
+            Rewrite::SplitMessage(_) => crate::split_message::NAME,
+            Rewrite::Split(decoupling, _) => decoupling.name(),
+            Rewrite::Cohash { .. } => crate::cohash::NAME,
+            Rewrite::Carry { .. } => crate::carry::NAME,
+            Rewrite::Partial { .. } => crate::partial::NAME,
+            Rewrite::Shard(_) => crate::shard::NAME,
         }
     }
-    /// The role that it changes; empty for `shard`, which changes all.
-    pub fn role(&self) -> &str {
+    /// The role that it changes; `None` for `shard`, which changes all.
+    pub fn role(&self) -> Option<&str> {
         match self {
-            Rewrite::Naming(naming) => &naming.role,
-            Rewrite::Split(_, cut) => &cut.role,
-            Rewrite::Cohash { role, .. } | Rewrite::Partial { role, .. } => role,
+            Rewrite::Naming(Naming { role, .. })
+            | Rewrite::Hoist(Hoist { role, .. })
+            | Rewrite::SplitMessage(SplitMessage { role, .. })
+            | Rewrite::Split(_, Cut { role, .. })
+            | Rewrite::Cohash { role, .. }
+            | Rewrite::Carry { role, .. }
+            | Rewrite::Partial { role, .. } => Some(role.as_str()),
+            Rewrite::Shard(_) => None,
         }
+    }
+    /// Whether it partitions one role.
+    pub fn is_partitioning(&self) -> bool {
+        matches!(self, Rewrite::Cohash { .. } | Rewrite::Carry { .. } | Rewrite::Partial { .. })
+    }
+    /// Whether it shards the protocol by the key that a state machine gives to its commands.
+    pub fn shards_by_command(&self) -> bool {
+        matches!(self, Rewrite::Shard(Shard { key: crate::shard::ShardKey::Machine(_), .. }))
     }
 }

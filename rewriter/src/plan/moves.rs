@@ -2,6 +2,7 @@
 
 use super::Rewrite;
 use super::allocate::{Carrying, Sharding};
+use super::apply::{Panicked, caught};
 use super::cost::{Load, Model};
 use super::origin::{carry_out_tagged, origin};
 use super::traffic::broadcasts;
@@ -10,8 +11,8 @@ use crate::cohash::uses::Uses;
 use crate::cohash::{self, Assume};
 use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::{
-    Assumption, Cut, Moved, Naming, Outcome, Refusal, Rewritten, carry, cuts, explain, hoist, partial,
-    split_message,
+    Assumption, Cut, Decoupling, Moved, Naming, Outcome, Refusal, Rewritten, carry, cuts, explain, hoist,
+    partial, split_message,
 };
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::{Column, Head, Protocol, RelId, RoleId, Routing, Rule, RuleId};
@@ -55,15 +56,24 @@ pub(super) struct Key {
 }
 
 /// By the steps so far, and a role.
-type Splits = HashMap<(String, RoleId), Rc<[Rc<State>]>>;
+type Splits = HashMap<(Vec<Rewrite>, RoleId), Rc<[Rc<State>]>>;
+
+/// What the partitionings of a role depend on.
+#[derive(PartialEq, Eq, Hash)]
+struct RoleSignature {
+    name: String,
+    shares_fate: bool,
+    /// For each rule: its number in the original protocol, its head, and the relations that it reads.
+    rules: Vec<(Option<usize>, Option<String>, Vec<String>)>,
+}
 
 pub(super) struct Moves<'a> {
     pub model: Model<'a>,
     /// By the steps so far, and the next one.
-    results: RefCell<HashMap<String, Option<Rc<Rewritten>>>>,
+    results: RefCell<HashMap<Vec<Rewrite>, Option<Rc<Rewritten>>>>,
     splits: RefCell<Splits>,
     /// By the rules of a role, which splits of other roles do not change.
-    keys: RefCell<HashMap<String, Rc<[Key]>>>,
+    keys: RefCell<HashMap<RoleSignature, Rc<[Key]>>>,
     /// The steps that panicked or gave an invalid protocol.
     pub bugs: RefCell<BTreeSet<String>>,
 }
@@ -83,7 +93,12 @@ impl<'a> Moves<'a> {
     fn accepted(&self, step: &Rewrite, outcome: Outcome) -> Option<Rewritten> {
         let bug = outcome.as_ref().err().filter(|refusal| refusal.is_bug());
         let text = |bug: &Refusal| {
-            format!("a step `{}` of `{}`: {}", step.name(), step.role(), bug.diagnostic.message)
+            format!(
+                "a step `{}` of `{}`: {}",
+                step.name(),
+                step.role().unwrap_or_default(),
+                bug.diagnostic.message
+            )
         };
         self.bugs.borrow_mut().extend(bug.map(|bug| text(bug)));
         outcome.ok()
@@ -91,8 +106,8 @@ impl<'a> Moves<'a> {
 
     /// The candidates that `list` finds for a role, or none if it panics.
     fn listed<T>(&self, role: &str, list: impl FnOnce() -> Vec<T>) -> Vec<T> {
-        let bug = |panic| self.bugs.borrow_mut().insert(format!("some steps of `{role}`: {panic}"));
-        super::apply::caught(list).map_err(bug).unwrap_or_default()
+        let bug = |panic: Panicked| self.bugs.borrow_mut().insert(format!("some steps of `{role}`: {panic}"));
+        caught(list).map_err(bug).unwrap_or_default()
     }
 
     /// The state after further steps, if all of them are accepted.
@@ -102,7 +117,8 @@ impl<'a> Moves<'a> {
             let before = p.as_ref().map_or(&state.p, |done: &Rc<Rewritten>| &done.protocol);
             // Several sequences begin with the same preparation.
             let mut results = self.results.borrow_mut();
-            let result = results.entry(format!("{taken:?} {step:?}"));
+            let result =
+                results.entry(taken.iter().map(|(earlier, _)| earlier).chain([step]).cloned().collect());
             let done = result
                 .or_insert_with(|| self.accepted(step, carry_out_tagged(before, step)).map(Rc::new))
                 .clone()?;
@@ -115,7 +131,7 @@ impl<'a> Moves<'a> {
 
     /// The accepted splits of a role.
     pub fn splits(&self, state: &State, role: RoleId) -> Rc<[Rc<State>]> {
-        let key = (format!("{:?}", state.steps), role);
+        let key = (Vec::from_iter(state.steps.iter().map(|(step, _)| step.clone())), role);
         if let Some(known) = self.splits.borrow().get(&key) {
             return known.clone();
         }
@@ -138,7 +154,7 @@ impl<'a> Moves<'a> {
                 .into_iter()
                 .filter_map(|(saving, options)| Some((saving, options.into_iter().next()?)));
             Vec::from_iter(cuts.filter(|(_, steps)| {
-                steps.last().is_some_and(|step| step.name() == crate::independent::NAME)
+                matches!(steps.last(), Some(Rewrite::Split(Decoupling::Independent, _)))
             }))
         };
         let heads = |steps: &[Rewrite]| match steps.last() {
@@ -147,7 +163,7 @@ impl<'a> Moves<'a> {
         };
         let mut found = Vec::new();
         for step in split_message::candidates(&state.p, role, |id| state.load.firings[id.index()]) {
-            let step = [Rewrite::from(step)];
+            let step = [Rewrite::SplitMessage(step)];
             let Some(prepared) = self.after(state, &step) else { continue };
             let known = Vec::from_iter(independent(state).iter().map(|(_, steps)| heads(steps)));
             let new = independent(&prepared).into_iter().filter(|(_, steps)| !known.contains(&heads(steps)));
@@ -159,16 +175,16 @@ impl<'a> Moves<'a> {
     /// The accepted partitionings of a role whose keys spread, the best first.
     pub fn keys(&self, state: &State, role: RoleId) -> Rc<[Key]> {
         let p = &state.p;
+        let name = |rel: RelId| p.relation(rel).name.clone();
         let rules = p.rules_of(role).map(|(_, rule)| {
-            let reads: Vec<&str> = walk::mentions(rule).iter().map(|m| &*p.relation(m.rel).name).collect();
-            format!(
-                "{:?} {:?} {reads:?}",
-                origin(rule),
-                rule.head.relation().map(|rel| &p.relation(rel).name)
-            )
+            let reads = Vec::from_iter(walk::mentions(rule).iter().map(|m| name(m.rel)));
+            (origin(rule), rule.head.relation().map(name), reads)
         });
-        let key =
-            format!("{} {}: {}", p.role(role).name, p.role(role).shares_fate, rules.collect::<String>());
+        let key = RoleSignature {
+            name: p.role(role).name.clone(),
+            shares_fate: p.role(role).shares_fate,
+            rules: rules.collect(),
+        };
         if let Some(known) = self.keys.borrow().get(&key) {
             return known.clone();
         }
@@ -243,7 +259,8 @@ impl<'a> Moves<'a> {
             found.extend(stored.take(SEQUENCED_KEYS).find_map(|key| self.key(state, cohashed(key))));
         }
         found.extend(
-            carry::candidate(p, role).and_then(|key| self.key(state, carry::step(name, &key, assume))),
+            carry::candidate(p, role)
+                .and_then(|key| self.key(state, Rewrite::Carry { role: name.clone(), key, assume })),
         );
         let mut uses = Uses::of(p, role);
         let mut columns: Vec<(f64, String)> =
@@ -306,8 +323,9 @@ impl<'a> Moves<'a> {
     pub fn key(&self, state: &State, step: Rewrite) -> Option<Key> {
         let done = self.accepted(&step, super::apply_rewrite(&state.p, &step))?;
         let (p, after) = (&state.p, &done.protocol);
-        let named =
-            |p: &Protocol| p.roles.iter().position(|role| role.name == step.role()).map(|i| RoleId(i as u32));
+        let named = |p: &Protocol| {
+            p.roles.iter().position(|role| step.role() == Some(role.name.as_str())).map(|i| RoleId(i as u32))
+        };
         let (role, written) = (named(p)?, Routings::written(after, named(after)?));
         let routing = |rel: RelId| {
             written.0.iter().find(|(other, _)| after.relation(**other).name == p.relation(rel).name)
@@ -344,7 +362,10 @@ impl<'a> Moves<'a> {
             };
             steps_ns = Some(sequenced.iter().filter(is_frequent).map(cost).sum());
         }
-        let carrying = carry::key_of(&step).map(|key| self.carrying(state, role, key, after));
+        let carrying = match &step {
+            Rewrite::Carry { key, .. } => Some(self.carrying(state, role, key, after)),
+            _ => None,
+        };
         let gated = inputs(p, role).filter(|_| steps_ns.is_some() || carrying.is_some());
         let gate_ns = GATE * gated.map(|rel| state.load.inputs[rel.index()]).sum::<f64>();
         let sharding = Sharding { steps_ns, carrying, gate_ns, ..Sharding::by(commonest) };
@@ -372,19 +393,17 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
         let moved: f64 = sides.rules_on(Side::Moves).map(|id| load.rules[id.index()]).sum::<f64>()
             + moved_inputs.map(|(rel, _)| load.inputs[rel.index()]).sum::<f64>();
         let has_state = sides.crossings.iter().any(|crossing| crossing.way == CrossingKind::Level);
-        let decouplings: &[&str] = match (sides.crossings.len(), has_state) {
-            (0, _) => &[crate::independent::NAME],
-            (1, true) => &[crate::in_order::NAME, crate::monotone::NAME],
-            (_, true) => &[crate::monotone::NAME],
-            (_, false) => &[
-                crate::functional::NAME,
-                crate::monotone::NAME,
-                crate::echo::NAME,
-                crate::state_machine::NAME,
-            ],
+        let decouplings: &[Decoupling] = match (sides.crossings.len(), has_state) {
+            (0, _) => &[Decoupling::Independent],
+            (1, true) => &[Decoupling::InOrder, Decoupling::Monotone],
+            (_, true) => &[Decoupling::Monotone],
+            (_, false) => {
+                &[Decoupling::Functional, Decoupling::Monotone, Decoupling::Echo, Decoupling::StateMachine]
+            }
         };
-        let split = |name: &'static str| Rewrite::Split(name, cut.clone());
-        let mut options: Vec<Vec<Rewrite>> = decouplings.iter().map(|name| vec![split(name)]).collect();
+        let split = |decoupling: Decoupling| Rewrite::Split(decoupling, cut.clone());
+        let mut options: Vec<Vec<Rewrite>> =
+            decouplings.iter().map(|decoupling| vec![split(*decoupling)]).collect();
         if let [moved] = &cut.heads[..]
             && sides.rules_on(Side::Moves).all(|id| is_output(&sides.rule(id).head))
         {
@@ -392,7 +411,7 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
             let (head, rules) = (moved.head.clone(), moved.rule.into_iter().collect());
             options.push(vec![
                 Rewrite::Naming(Naming { role: name.clone(), head, rules, event }),
-                split(crate::functional::NAME),
+                split(Decoupling::Functional),
             ]);
         }
         let is_torn = |(id, rule): (RuleId, &Rule)| {

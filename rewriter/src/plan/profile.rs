@@ -9,9 +9,6 @@ use crate::routing::Routings;
 use anabranch_lang::ir::{Head, Protocol, RelId};
 use std::collections::BTreeMap;
 
-/// The entry of [`Profile::inputs`] for the keys of commands. No relation can have this name.
-const COMMAND_KEYS: &str = "Machine::key";
-
 /// Counts and times per operation, measured or estimated.
 #[derive(Clone, Debug, Default)]
 pub struct Profile {
@@ -25,6 +22,9 @@ pub struct Profile {
     pub cpu_ns: BTreeMap<String, Vec<f64>>,
     /// Whether durable tables are written to disk.
     pub durable: bool,
+    /// The share of the requests whose commands have the most frequent `Machine::key`; 0 if that is not known. Commands
+    /// without a key count as having the same one.
+    pub hottest_command_key: f64,
 }
 
 /// The time of rules that are evaluated in one loop.
@@ -58,20 +58,6 @@ impl Profile {
     /// An estimate from the rules alone. All requests are equally frequent, and all functions equally expensive.
     pub fn estimate(p: &Protocol, instances: &BTreeMap<String, u32>) -> Profile {
         Traffic::with_instances(p, instances.clone()).profile()
-    }
-
-    /// The share of the requests whose commands have the most frequent `Machine::key`; 0 if that is not known.
-    pub fn hottest_command_key(&self) -> f64 {
-        self.inputs
-            .get(COMMAND_KEYS)
-            .and_then(|input| input.columns.first())
-            .map_or(0.0, |values| values.commonest)
-    }
-
-    /// Sets [`Profile::hottest_command_key`]. Commands without a key count as having the same one.
-    pub fn set_hottest_command_key(&mut self, commonest: f64) {
-        let input = Input { received: Vec::new(), columns: vec![Values { commonest, bytes: 0.0 }] };
-        self.inputs.insert(COMMAND_KEYS.into(), input);
     }
 
     /// Whether the figures come from a run.

@@ -310,12 +310,11 @@ impl<'a> Search<'a> {
             return Some(self.predict_shards(&derivation.protocol, plan, budgets));
         }
         let steps = derivation.steps.into_iter().map(|step| step.rewrite);
-        let (partitionings, splits): (Vec<Rewrite>, Vec<Rewrite>) =
-            steps.partition(|step| matches!(step, Rewrite::Cohash { .. } | Rewrite::Partial { .. }));
+        let (partitionings, splits): (Vec<Rewrite>, Vec<Rewrite>) = steps.partition(Rewrite::is_partitioning);
         let state = Rc::new(self.moves.after(&self.start, &splits)?);
         let mut keys = vec![None; state.p.roles.len()];
         for step in partitionings {
-            let role = state.p.roles.iter().position(|role| role.name == step.role())?;
+            let role = state.p.roles.iter().position(|role| step.role() == Some(role.name.as_str()))?;
             let key = self.moves.key(&state, step)?;
             keys[role] = Some(Key { sharding: Sharding { is_built: true, ..key.sharding }, ..key });
         }
@@ -446,8 +445,10 @@ impl Limits {
     ) -> bool {
         // A part's name depends on the steps before it.
         let is_same = |refuted: &Rewrite| match (refuted, step) {
-            (Rewrite::Split(a, one), Rewrite::Split(b, other)) if *a != crate::shard::NAME => {
-                a == b && one.heads == other.heads
+            (Rewrite::Split(a, one), Rewrite::Split(b, other)) => a == b && one.heads == other.heads,
+            (Rewrite::Hoist(one), Rewrite::Hoist(other)) => one.heads == other.heads,
+            (Rewrite::SplitMessage(one), Rewrite::SplitMessage(other)) => {
+                one.message == other.message && one.heads == other.heads
             }
             _ => refuted == step,
         };

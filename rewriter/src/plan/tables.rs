@@ -38,7 +38,7 @@ impl Derivation {
             };
         }
         let of_holder = |holder: String| {
-            let steps = self.steps.iter().filter(|step| step.rewrite.role() == holder);
+            let steps = self.steps.iter().filter(|step| step.rewrite.role() == Some(holder.as_str()));
             let mut stated = steps.flat_map(|step| &step.justification.tables);
             let how = stated.find(|(name, _)| *name == table.name).map(|(_, how)| how.clone());
             source(vec![holder], how.unwrap_or(Reconstruction::Union))
@@ -58,7 +58,7 @@ impl Derivation {
                 Rewrite::Partial { sequencer, .. } => sequencer,
                 _ => continue,
             };
-            if parts.iter().any(|known| known == step.rewrite.role()) {
+            if parts.iter().any(|known| step.rewrite.role() == Some(known.as_str())) {
                 parts.push(part.clone());
             }
         }

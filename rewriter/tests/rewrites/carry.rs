@@ -3,9 +3,8 @@
 use crate::rewrites::parse;
 use crate::rewrites::relaxed::{accepted, refused};
 use crate::rewrites::search::{search, within};
-use anabranch_rewriter::carry;
 use anabranch_rewriter::plan::profile::{Profile, Values};
-use anabranch_rewriter::plan::{self, file};
+use anabranch_rewriter::plan::{self, Rewrite, file};
 
 pub(crate) const BANK: &str = "protocol bank;
 role shard;
@@ -163,7 +162,13 @@ fn the_cost_grows_with_the_share_of_two_keys_and_with_a_hot_key() {
                 input.columns = vec![Values { commonest, bytes: 4.0 }; 3];
             }
         });
-        assert!(found.plan.steps.iter().all(|step| carry::key_of(&step.rewrite) == Some("k")));
+        assert!(
+            found
+                .plan
+                .steps
+                .iter()
+                .all(|step| matches!(&step.rewrite, Rewrite::Carry { key, .. } if key == "k"))
+        );
         found.prediction.gain
     };
     let (rare, frequent, hot) = (gain(0.1, 0.0), gain(0.3, 0.0), gain(0.1, 0.1));

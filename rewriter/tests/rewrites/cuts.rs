@@ -8,11 +8,11 @@ fn firing(p: &Protocol, role: &str) -> Vec<String> {
     let all = explain_role(p, role);
     let mut out = Vec::new();
     for e in &all {
-        if let Some((name, rewritten)) = e.fires() {
+        if let Some((decoupling, rewritten)) = e.fires() {
             let heads: Vec<String> = e.cut.heads.iter().map(|h| h.to_string()).collect();
             fires(Ok(rewritten.clone()));
-            crate::accepted::record(p, [anabranch_rewriter::plan::Rewrite::Split(name, e.cut.clone())]);
-            out.push(format!("{name}: {}", heads.join(" ")));
+            crate::accepted::record(p, [anabranch_rewriter::plan::Rewrite::Split(decoupling, e.cut.clone())]);
+            out.push(format!("{}: {}", decoupling.name(), heads.join(" ")));
         }
     }
     out

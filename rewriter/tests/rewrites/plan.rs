@@ -1,6 +1,7 @@
 //! Plan files, and plans applied to minimal programs.
 
 use crate::accepted::apply;
+use anabranch_rewriter::Decoupling;
 use anabranch_rewriter::plan::*;
 
 const PLAN: &str = r#"protocol = "counter"
@@ -33,7 +34,7 @@ partitions = 3
 fn a_plan_file_round_trips() {
     let plan = parse(PLAN).expect("a plan");
     assert_eq!(file::write(&plan), PLAN);
-    let Rewrite::Split("functional", cut) = &plan.steps[1].rewrite else { panic!("{plan:?}") };
+    let Rewrite::Split(Decoupling::Functional, cut) = &plan.steps[1].rewrite else { panic!("{plan:?}") };
     assert_eq!(cut.heads.iter().map(ToString::to_string).collect::<Vec<_>>(), ["tell", "add#1"]);
 }
 

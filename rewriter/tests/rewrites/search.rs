@@ -23,9 +23,9 @@ pub(crate) fn within(nodes: u32) -> Limits {
 
 fn keys(found: &Found) -> Vec<String> {
     let keys = found.plan.steps.iter().filter_map(|step| match &step.rewrite {
-        Rewrite::Cohash { role, key, .. } | Rewrite::Partial { role, key, .. } => {
-            Some(format!("{role} by {key}"))
-        }
+        Rewrite::Cohash { role, key, .. }
+        | Rewrite::Carry { role, key, .. }
+        | Rewrite::Partial { role, key, .. } => Some(format!("{role} by {key}")),
         _ => None,
     });
     keys.collect()

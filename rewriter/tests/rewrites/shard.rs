@@ -5,8 +5,8 @@ use anabranch_lang::ir::Protocol;
 use anabranch_lang::print::print;
 use anabranch_rewriter::plan::profile::{Profile, Values};
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search, Sizes, Subject};
-use anabranch_rewriter::plan::{self, auto};
-use anabranch_rewriter::shard::{Shard, candidates, consequences, shard};
+use anabranch_rewriter::plan::{self, Rewrite, auto};
+use anabranch_rewriter::shard::{Shard, ShardKey, candidates, consequences, shard};
 
 /// One version counter for all keys, so `cohash` cannot partition it.
 const STORE: &str = "protocol store;
@@ -42,7 +42,7 @@ fn requests_are_routed_and_rules_stay() {
 fn a_request_without_the_key_must_be_listed() {
     let text = with("request size() -> (n: u64) at server;", "reply size(r, version()) <~ size(r);");
     refuses(&text, shard(&parse(&text), &Shard::by("key")), "shard.keyed", "size");
-    assert_eq!(candidates(&parse(&text)), [""; 0]);
+    assert!(candidates(&parse(&text)).is_empty());
 
     let mut listed = Shard::by("key");
     listed.per_shard = vec!["size".into()];
@@ -91,7 +91,7 @@ fn calls_of_two_shards_have_different_keys() {
 #[test]
 fn a_state_machine_gives_the_key_and_membership_names_its_shard() {
     let paxos = shipped("multi_paxos");
-    assert_eq!(candidates(&paxos), ["kv.key"]);
+    assert_eq!(candidates(&paxos), [ShardKey::Machine("kv".into())]);
     let sharded = fires(shard(&paxos, &Shard::by("kv.key"))).protocol;
     let said = consequences(&sharded).join("\n");
     assert!(said.contains("`NotSent`. That applies to `submit`, `read`") && said.contains("`membership`"));
@@ -104,7 +104,7 @@ fn a_plan_has_no_other_step() {
     let text = "name = 'p'\n[[step]]\nrewrite = 'shard'\nkey = 'key'\nper_shard = ['get']\n";
     let written = plan::parse(text).unwrap();
     let again = plan::parse(&plan::file::write(&written)).unwrap();
-    assert_eq!(Shard::of(&again.steps[0].rewrite).unwrap().per_shard, ["get"]);
+    assert!(matches!(&again.steps[0].rewrite, Rewrite::Shard(step) if step.per_shard == ["get"]));
     let two = format!("{text}[[step]]\nrewrite = 'cohash'\nrole = 'server'\nkey = 'key'\n");
     assert!(plan::parse(&two).ok().is_none_or(|two| plan::apply(&parse(STORE), &two).is_err()));
 }
@@ -120,7 +120,8 @@ fn search(p: &Protocol, grants: &[Grant], measured: impl Fn(&mut Profile)) -> Fo
 #[test]
 fn the_search_shards_only_with_the_grant() {
     let store = parse(STORE);
-    let is_sharded = |found: &Found| found.plan.steps.iter().any(|step| Shard::of(&step.rewrite).is_some());
+    let is_sharded =
+        |found: &Found| found.plan.steps.iter().any(|step| matches!(step.rewrite, Rewrite::Shard(_)));
     let plain = search(&store, &[], |_| {});
     assert!(!is_sharded(&plain) && plain.withheld.contains(&[Grant::Commute].into()), "{plain:?}");
 

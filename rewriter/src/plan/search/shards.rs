@@ -19,9 +19,9 @@ impl Search<'_> {
         let shards = limits.nodes.map_or(PARTITIONS, |budget| budget / self.one_shard().nodes.max(1));
         // A protocol that is sharded already needs no step.
         let mut options = Vec::from_iter(base.is_sharded().then(|| (None, Vec::new(), base.clone())));
-        for step in shard::candidates(base).iter().map(|key| Shard::by(key)) {
+        for step in shard::candidates(base).into_iter().map(Shard::by) {
             let Ok(done) = shard::shard(base, &step) else { continue };
-            options.push((Some(Rewrite::from(step)), done.justification.assumptions, done.protocol));
+            options.push((Some(Rewrite::Shard(step)), done.justification.assumptions, done.protocol));
         }
         options.retain(|(.., sharded)| self.hottest(sharded) < SKEWED);
         options.sort_by(|a, b| self.hottest(&a.2).max(SPREADS).total_cmp(&self.hottest(&b.2).max(SPREADS)));
@@ -96,7 +96,7 @@ impl Search<'_> {
         let routings = (0..).map(RelId).zip(&sharded.relations).filter(is_keyed);
         let routings = Vec::from_iter(routings.filter_map(|(id, r)| Some((id, r.routing.as_ref()?))));
         match routings.iter().any(|(_, routing)| matches!(routing, Routing::By(e) if e.var.is_none())) {
-            true => self.subject.profile.hottest_command_key(),
+            true => self.subject.profile.hottest_command_key,
             false => self.start.load.commonest(&self.moves.model, &self.start.p, routings.into_iter()),
         }
     }
