@@ -1,8 +1,9 @@
 //! Checks that the checked-in scaled protocols are current. Every `*.plan.toml` under `protocols`, `benches/paper` and
 //! `examples/raft` is applied to the named protocol in its crate, and compared with the `.rs` and `.toml` beside it.
-//! `ANABRANCH_UPDATE=1` rewrites those files.
+//! `ANABRANCH_UPDATE=1` rewrites the `.rs` files. The command writes deployment files, so only their sizes are compared.
 
 use anabranch_rewriter::plan;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -64,17 +65,21 @@ fn plans_give_what_is_checked_in() {
                 stuck.refusal.diagnostic
             )
         });
-        for (ending, made) in [
-            ("rs", plan::emit::rust(&derivation, None)),
-            ("toml", plan::emit::deployment(&derivation, &plan)),
-        ] {
-            let target = dir.join(format!("{}.{ending}", plan.name));
-            if fs::read_to_string(&target).unwrap_or_default() != made {
-                if std::env::var_os("ANABRANCH_UPDATE").is_some() {
-                    fs::write(&target, made).expect("written");
-                } else {
-                    stale.push(target);
-                }
+        let (target, made) = (dir.join(format!("{}.rs", plan.name)), plan::emit::rust(&derivation, None));
+        let deployment: toml::Table =
+            fs::read_to_string(target.with_extension("toml")).expect("a file").parse().expect("TOML");
+        let size = |role: &toml::Value| {
+            let number = |key: &str| Some(role.get(key)?.as_integer()? as u32);
+            plan::Size { instances: number("instances"), partitions: number("partitions") }
+        };
+        let roles = deployment["roles"].as_table().expect("a table");
+        let written = BTreeMap::from_iter(roles.iter().map(|(name, role)| (name.as_str(), size(role))));
+        assert_eq!(written, BTreeMap::from_iter(plan::emit::sizes(&derivation, &plan)), "{shown}");
+        if fs::read_to_string(&target).unwrap_or_default() != made {
+            if std::env::var_os("ANABRANCH_UPDATE").is_some() {
+                fs::write(&target, made).expect("written");
+            } else {
+                stale.push(target);
             }
         }
     }

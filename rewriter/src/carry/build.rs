@@ -10,6 +10,7 @@ use anabranch_lang::ir::{
     Atom, Column, Expr, Head, Literal, Pattern, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Var,
     Version,
 };
+use anabranch_lang::use_module;
 use std::collections::BTreeMap;
 
 /// By carried table, the event with its rows that arrive in this tick.
@@ -146,14 +147,24 @@ impl Row {
     }
 }
 
+/// The arguments that several modules take: the relations of the module `keys`, and the keywords for durable state.
+struct Shared {
+    away: String,
+    returned: String,
+    bid: String,
+    turn: String,
+    round: String,
+    durability: &'static str,
+    delivery: &'static str,
+}
+
 struct Builder<'a> {
     out: Protocol,
     names: Names,
     carried: &'a Carried,
     installed: &'a Installed,
     role: String,
-    /// The relations of the module `keys`, as arguments: `away, returned`, and the rest.
-    shared: [String; 2],
+    shared: Shared,
     /// The text that follows each `use module`.
     uses: Vec<String>,
 }
@@ -170,13 +181,11 @@ pub(super) fn build(
     let (mut names, role) = (Names::of(&p), p.role(role).name.clone());
     let [away, returned, bid, turn, round] =
         ["away", "returned", "bid", "turn", "round"].map(|name| names.fresh(name));
-    let shared = [format!("{away}, {returned}"), format!("{bid}, {turn}, {round}")];
-    let uses = vec![format!(
-        "keys({role}, {}, {}) as {}",
-        carried.key_type.0,
-        shared.join(", "),
-        names.stem("keys")
-    )];
+    let (durability, delivery) =
+        if carried.is_durable { ("(durable)", "(logged)") } else { ("()", "(once)") };
+    let uses = vec![use_module!("keys", names.stem("keys");
+        shard = role, Key = carried.key_type.stream(), away, returned, bid, turn, round, durability)];
+    let shared = Shared { away, returned, bid, turn, round, durability, delivery };
     let mut builder = Builder { out: p, names, carried, installed, role, shared, uses };
     for (input, key) in &carried.waiting {
         let (name, now) = (builder.out.relation(*input).name.clone(), builder.stand_in(*input));
@@ -184,21 +193,19 @@ pub(super) fn build(
     }
     carried.visits.iter().enumerate().for_each(|(kind, visit)| builder.visit(kind, visit));
 
-    let Builder { mut out, uses, .. } = builder;
+    let Builder { mut out, uses, shared, .. } = builder;
     anabranch_lang::print::prune(&mut out);
-    let mut modules = include_str!("carry.anabranch").to_owned();
-    if !carried.is_durable {
-        modules = modules.replace("durable table", "table").replace(", logged;", ", once;");
-    }
-    let mut out = anabranch_lang::with_modules(&out, &modules, &uses)
+    let mut out = anabranch_lang::with_modules(&out, include_str!("carry.anabranch"), &uses)
         .map_err(|errors| no_protocol(original, &errors))?;
     let reads_carried = |name: &String| {
         let property = original.invariants.iter().find(|property| property.name == *name);
         property.is_some_and(|property| !anabranch_lang::print::read_by(property).is_disjoint(&carried.state))
     };
     let rel = RelId(
-        out.relations.iter().position(|relation| relation.name == away).expect("the module declares it")
-            as u32,
+        out.relations
+            .iter()
+            .position(|relation| relation.name == shared.away)
+            .expect("the module declares it") as u32,
     );
     for property in out.invariants.iter_mut().filter(|property| reads_carried(&property.name)) {
         let (any, place) = (Pattern::Wild(property.place), property.place);
@@ -233,11 +240,10 @@ impl Builder<'_> {
 
     /// `from` has the columns of `input`.
     fn wait(&mut self, input: RelId, from: &str, key: usize, now: &str) {
-        let (Row { columns, names, .. }, role) = (Row::of(&self.out, input, &self.names), &self.role);
-        self.uses.push(format!(
-            "wait({role}, {from}, {columns}, {}, {now}, {}) as {now}",
-            names[key], self.shared[0]
-        ));
+        let Row { columns, names, .. } = Row::of(&self.out, input, &self.names);
+        let Shared { away, returned, .. } = &self.shared;
+        self.uses.push(use_module!("wait", now;
+            shard = self.role, input = from, row = columns, key = names[key], now, away, returned));
     }
 
     fn visit(&mut self, kind: usize, visit: &Visit) {
@@ -257,20 +263,18 @@ impl Builder<'_> {
                     .iter()
                     .map(|other| if other == table { format!("Some({fact})") } else { "_".into() }),
             );
-            moved.push(format!(
-                "moved({role}, {stored}, {columns}, {}, {key_type}, {fact}, {ty}, {slot}, {sending}, {arrived}, {out}, {installed}) as {out}",
-                names[0]
-            ));
+            moved.push(use_module!("moved", out;
+                shard = role, stored, row = columns, key = names[0], Key = key_type, fact, Fact = ty, slot, sending,
+                arrived, out, installed));
             lookups.push(format!("{out}[{k}]"));
             types.push(format!("Option<{ty}>"));
         }
         let Row { columns, names, fact, ty } = Row::of(&self.out, visit.input, &self.names);
         let ([a, b], rows, types) = (visit.keys.map(|key| &names[key]), tuple(lookups), tuple(types));
-        self.uses.push(format!(
-            "visit({role}, {input}, {columns}, {a}, {b}, {kind}, {key_type}, {fact}, {ty}, ({k}), {rows}, {types}, {now}, {same}, \
-             {sending}, {arrived}, {}) as {called}",
-            self.shared.join(", ")
-        ));
+        let Shared { away, returned, bid, turn, round, durability, delivery } = &self.shared;
+        self.uses.push(use_module!("visit", called;
+            shard = role, input, row = columns, a, b, kind, Key = key_type, fact, Fact = ty, k = format!("({k})"),
+            rows, Rows = types, now, same, sending, arrived, away, returned, bid, turn, round, durability, delivery));
         self.uses.extend(moved);
         self.wait(visit.input, &same, visit.keys[0], &now);
     }

@@ -25,6 +25,7 @@ use anabranch_lang::ir::{
     Aggregate, AggregateFn, Atom, Column, Combination, Delivery, Expr, Head, Hole, Literal, Pattern, Place,
     Protocol, RelId, Relation, RelationKind, Role, RoleId, Rule, Schedule, Tokens, Var, Version,
 };
+use anabranch_lang::use_module;
 use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -273,17 +274,16 @@ impl<'d> Builder<'d> {
             each.reduce(|all, one| format!("{all} + {one}")).unwrap_or_else(|| "0".into())
         };
         let (rows, parts) = (&self.rows, &self.parts);
-        let counts = [
+        let [rows, rows_here, parts, parts_here] = [
             total(rows, 0, &n),
             total(rows, 1, &n),
             total(parts, 0, &n),
             total(parts, 1, &format!("{n}, {i}")),
         ];
-        let relations =
-            format!("{wanted}, {idle}, {go}, {applied}, {complete}, {thaw}, {frozen_at}, {thawed}");
-        let counts = counts.join(", ");
-        self.uses
-            .insert(0, format!("steps({sequencer}, {role}, {relations}, ({n}), ({i}), {counts}) as {steps}"));
+        let module_use = use_module!("steps", steps;
+            chief = sequencer, shard = role, wanted, idle, decide = go, applied, complete, thaw, frozen_at,
+            thawed_to = thawed, n = format!("({n})"), i = format!("({i})"), rows, rows_here, parts, parts_here);
+        self.uses.insert(0, module_use);
     }
 
     /// Adds an event that rules read in place of a relation. It has that relation's key if rules look it up.
@@ -375,10 +375,9 @@ impl<'d> Builder<'d> {
         let [out, sent, here] =
             ["out", "sent", "here"].map(|name| self.free.fresh(&format!("{into}_{name}")));
         let Names { role, sequencer, go, applied, .. } = &self.names;
-        self.uses.push(format!("{which}({sequencer}, {from}, {row}, {out}, {go}) as {out}"));
-        self.uses.push(format!(
-            "bring({sequencer}, {role}, {row}, {out}, {into}, {sent}, {here}, {applied}) as {called}"
-        ));
+        self.uses.push(use_module!(which, out; chief = sequencer, from, row, out, decide = go));
+        self.uses.push(use_module!("bring", called;
+            chief = sequencer, shard = role, row, out, into, sent, here, applied));
         self.rows.push([sent, here]);
     }
 
@@ -396,8 +395,8 @@ impl<'d> Builder<'d> {
             let event = self.stand_in(&original, now.clone(), self.new);
             self.decided.insert(rel, event);
             let (row, Names { sequencer, wanted, idle, go, .. }) = (row(&original.columns), &self.names);
-            self.uses
-                .push(format!("stepped({sequencer}, {name}, {row}, {now}, {wanted}, {idle}, {go}) as {now}"));
+            self.uses.push(use_module!("stepped", now;
+                chief = sequencer, input = name, row, now, wanted, idle, decide = go));
             if matches!(&original.kind, RelationKind::Timer(timer) if matches!(timer.schedule, Schedule::Every { .. }))
             {
                 self.pause(rel, &now);
@@ -421,10 +420,11 @@ impl<'d> Builder<'d> {
             let event = self.stand_in(&original, now.clone(), self.role);
             self.released.insert(rel, event);
             let (row, Names { role, frozen_at, thawed, thaw, .. }) = (row(&original.columns), &self.names);
-            let arguments = format!("{role}, {name}, {row}, {now}, {frozen_at}, {thawed}");
-            self.uses.push(format!("gate({arguments}) as {now}_gate"));
+            self.uses.push(use_module!("gate", format!("{now}_gate");
+                shard = role, input = name, row, now, frozen_at, thawed_to = thawed));
             if !timer {
-                self.uses.push(format!("keep({arguments}, {thaw}) as {now}"));
+                self.uses.push(use_module!("keep", now;
+                    shard = role, input = name, row, now, frozen_at, thawed_to = thawed, thaw));
             }
         }
     }
@@ -441,8 +441,8 @@ impl<'d> Builder<'d> {
             timer.rows = vec![atom(view, Version::Now, vec![Pattern::Wild(like.place)])];
         }
         let (Names { sequencer, complete, .. }, paused) = (&self.names, &self.out.relation(table).name);
-        self.uses
-            .push(format!("pause({sequencer}, {name}, {now}, {paused}, {running}, {complete}) as {paused}"));
+        self.uses.push(use_module!("pause", paused;
+            chief = sequencer, fired = name, now, paused, runs = running, complete));
     }
 
     /// The value that a variable is reset to goes to one partition, if the variable is added to.
@@ -551,14 +551,12 @@ impl<'d> Builder<'d> {
                 totals::initial(self.p.relation(rel)).filter(|_| totals::is_sum(self.p, rel))
             {
                 share = self.free.stem(&format!("{name}_share"));
-                self.uses.push(format!(
-                    "added({role}, {name}, {}, ({}), {share}) as {share}",
-                    like.columns[0].ty.0, initial.tokens.0
-                ));
+                self.uses.push(use_module!("added", share;
+                    shard = role, total = name, Sum = like.columns[0].ty.stream(),
+                    initial = format!("({})", initial.tokens.stream()), share));
             }
-            self.uses.push(format!(
-                "gather({sequencer}, {role}, {share}, {row}, {kept}, {sent}, {here}, {applied}, {complete}) as {called}"
-            ));
+            self.uses.push(use_module!("gather", called;
+                chief = sequencer, shard = role, share, row, kept, sent, here, applied, complete));
             self.parts.push([sent, here]);
 
             let mut vars = self.free.columns(&like.columns);

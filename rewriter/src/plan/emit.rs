@@ -1,9 +1,9 @@
-//! Writes a derivation's result: the scaled protocol as a Rust file, and a deployment file for it.
+//! Writes a derivation's result: the scaled protocol as a Rust file, and the sizes of its roles.
 //!
 //! Both depend only on the original protocol and the plan, so checked-in files can be compared with fresh output.
 
 use super::auto::PARTITIONS;
-use super::{Derivation, Plan};
+use super::{Derivation, Plan, Size};
 use crate::Assumption;
 use anabranch_lang::ir::{Protocol, Role};
 use anabranch_lang::print::print_macro;
@@ -83,43 +83,25 @@ fn wrapped(text: &str, indent: usize) -> Vec<String> {
     lines
 }
 
-/// A deployment file for the scaled protocol, with the sizes from the plan.
-pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
-    let protocol = &derivation.protocol;
-    let mut out = format!(
-        "# Written by `anabranch rewrite` from the plan of `{}`.\nprotocol = \"{0}\"\n",
-        protocol.name
-    );
-    // Nodes refuse the original protocol's data directories.
-    let _ = writeln!(out, "durability = \"group-commit\"\ndata_dir = \"data-{}\"", protocol.name);
-    let instances = instances(derivation, plan);
-    for role in &protocol.roles {
-        let _ = match role.part_of {
-            None => writeln!(out, "\n[roles.{}]\ninstances = {}", role.name, instances[&role.name]),
-            Some(_) if role.partitioned => writeln!(out, "\n[roles.{}]", role.name),
-            Some(_) => continue,
-        };
-        if role.partitioned {
-            let _ = writeln!(out, "partitions = {}", partitions(protocol, plan, role));
-        }
-    }
-    let open: Vec<_> = protocol.params.iter().filter(|param| param.default.is_none()).collect();
-    if !open.is_empty() {
-        out.push_str("\n[params]\n");
-    }
-    for param in open {
-        let _ = writeln!(out, "# {} = ...    ({}; it has no default)", param.name, param.ty.0);
-    }
-    out
+/// The numbers of nodes that the scaled protocol's deployment file states, in the order of the roles. A part has no
+/// `instances`, and is listed only if it is partitioned.
+pub fn sizes<'a>(derivation: &'a Derivation, plan: &Plan) -> Vec<(&'a str, Size)> {
+    let (protocol, instances) = (&derivation.protocol, instances(derivation, plan));
+    let size = |role: &Role| Size {
+        instances: role.part_of.is_none().then(|| instances[&role.name]),
+        partitions: role.partitioned.then(|| partitions(protocol, plan, role)),
+    };
+    let listed = protocol.roles.iter().filter(|role| role.part_of.is_none() || role.partitioned);
+    listed.map(|role| (role.name.as_str(), size(role))).collect()
 }
 
-/// The instances of the [`deployment`]: those of the plan, as far as `require` permits.
+/// The instances of the deployment: those of the plan, as far as `require` permits.
 pub fn instances(derivation: &Derivation, plan: &Plan) -> std::collections::BTreeMap<String, u32> {
     let planned = |role| plan.roles.get(&derivation.protocol.role(role).name)?.instances;
     derivation.protocol.permitted_instances(&Default::default(), |role| planned(role).unwrap_or(1))
 }
 
-/// The partitions of each instance of a role in the [`deployment`]. All roles of a sharded protocol have the same number.
+/// The partitions of each instance of a role in the deployment. All roles of a sharded protocol have the same number.
 pub fn partitions(p: &Protocol, plan: &Plan, role: &Role) -> u32 {
     let mut sizes = plan.roles.iter().filter(|(name, _)| p.is_sharded() || **name == role.name);
     if role.partitioned { sizes.find_map(|(_, size)| size.partitions).unwrap_or(PARTITIONS) } else { 1 }

@@ -10,10 +10,11 @@
 //! request must win, and outputs that are released together have no order, so later responses are dropped while one is
 //! waiting.
 
-use super::{address, event, passes_on};
+use super::{address, event, passes_on, typed_row};
 use crate::fresh::Names;
 use crate::ir::query::atoms;
 use crate::ir::{Expr, Head, Protocol, RelId, RelationKind, RoleId, Rule, Tokens};
+use crate::use_module;
 use std::collections::BTreeMap;
 
 /// The relations through which a held part's streams report their unacknowledged units.
@@ -29,13 +30,13 @@ impl Held {
         let source = out.role(role).name.clone();
         let called = names.stem(&format!("{source}_held"));
         let all = ["streams", "now", "last", "open", "least", "waits", "free"];
-        let all = all.map(|name| names.fresh(&format!("{called}_{name}")));
-        uses.push(format!("ticks({source}, {}) as {called}", all.join(", ")));
-        let [streams, now, last, open, least, waits, free] = all;
+        let [streams, now, last, open, least, waits, free] =
+            all.map(|name| names.fresh(&format!("{called}_{name}")));
+        uses.push(use_module!("ticks", called; source, streams, now, last, open, least, waits, free));
         let racing: BTreeMap<RelId, String> = racing(out, role)
             .map(|rel| (rel, names.fresh(&format!("{}_told", out.relation(rel).name))))
             .collect();
-        uses.extend(racing.values().map(|told| format!("answered({source}, {told}) as {told}")));
+        uses.extend(racing.values().map(|told| use_module!("answered", told; source, told)));
         for i in 0..out.rules.len() {
             let (mut head, place) = (out.rules[i].head.clone(), out.rules[i].place);
             let Some(rel) = head.relation().filter(|_| out.rules[i].role == role) else { continue };
@@ -53,15 +54,11 @@ impl Held {
                 Head::Now { rel: before, args: values.into_iter().zip(&vars).map(swap).collect() };
             out.rules.push(passes_on(role, head, after, &vars, place));
 
-            let row: Vec<String> =
-                vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {}", ty.0)).collect();
-            let row = row.join(", ");
-            let ticks = format!("{leaves}, {now}, {last}, {least}, {waits}, {free}");
+            let row = typed_row(vars.iter().zip(types.iter().map(Tokens::stream)));
             uses.push(match racing.get(&rel) {
-                None => format!("hold({source}, {made}, ({row}), {ticks}) as {made}"),
-                Some(told) => {
-                    format!("hold_first({source}, {made}, ({row}), {}, {told}, {ticks}) as {made}", vars[0])
-                }
+                None => use_module!("hold", made; source, made, row, leaves, now, last, least, waits, free),
+                Some(told) => use_module!("hold_first", made;
+                    source, made, row, req = vars[0], told, leaves, now, last, least, waits, free),
             });
         }
         Held { streams, now, open }

@@ -30,6 +30,7 @@ use crate::fresh::Names;
 use crate::ir::Origins;
 use crate::ir::{Constant, Protocol, Routing, Tokens};
 use crate::names::numbered;
+use crate::use_module;
 use std::collections::BTreeSet;
 
 /// Expands all logged messages into plain rules.
@@ -55,48 +56,41 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
     let mut out = p.clone();
     let mut names = Names::of(p);
     let (mut uses, mut taken, mut lanes) = (Vec::new(), BTreeSet::new(), Vec::new());
+    // Within a shard, an instance is one node.
+    let this_partition = if p.is_sharded() { "0u64" } else { "partition" };
     for ((message, sender), sent) in divert(&mut out, &mut names, |delivery| delivery.logged) {
         let m = p.relation(message);
         let receiver = m.role.expect("a message is sent to a role");
         let [source, target, from, to] =
             [sender, receiver, p.family(sender), p.family(receiver)].map(|role| &p.role(role).name);
         let (mut sent, arrived) = (out.relation(sent).name.clone(), &m.name);
-        let Carried { arguments: carried, typed, .. } =
+        let Carried { row, typed_row, fact, fact_type, facts_type, partitions } =
             Carried::of(p, m, [source, &sent], &mut names, &mut uses);
         let lane = names.clone().variable("p");
         let has_lanes = p.role(receiver).partitioned && !p.is_sharded();
-        let lane = if has_lanes { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
+        let (lane, there) =
+            if has_lanes { (format!("({lane}: u64)"), lane) } else { ("()".into(), "0".into()) };
         // Data directories identify the tables by this name, so it must not depend on other declarations.
         let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
         taken.insert(called.clone());
         lanes.extend(has_lanes.then(|| format!("{called}_kept")));
         if sender == receiver && m.routing != Some(Routing::All) {
             let all = std::mem::replace(&mut sent, names.declare(&format!("{arrived}_away")));
-            uses.push(format!(
-                "loopback({source}, {to}, {all}, {sent}, {arrived}, {typed}) as {called}_self"
-            ));
+            uses.push(use_module!("loopback", format!("{called}_self");
+                node = source, To = to, sent = all, away = sent, arrived, row = typed_row, fact, Fact = fact_type,
+                partitions, this_partition));
         }
-        uses.push(format!(
-            "outbox({source}, {target}, {from}, {to}, {sent}, {arrived}, {carried}, {lane}) as {called}"
-        ));
+        uses.push(use_module!("outbox", called;
+            source, target, From = from, To = to, sent, arrived, row, fact, Facts = facts_type, partitions, lane,
+            there, this_partition));
     }
-    // Within a shard, an instance is one node.
-    let word = |piece: &'static str| match piece.strip_prefix("partition") {
-        Some(end) if p.is_sharded() && !end.starts_with(is_in_name) => format!("0u64{end}"),
-        _ => piece.to_owned(),
-    };
-    let modules: String =
-        include_str!("logged.anabranch").split_inclusive(|c| !is_in_name(c)).map(word).collect();
-    let (mut out, origins) = with_modules_traced(&out, &(modules + ROUTED), &uses)?;
+    let modules = [include_str!("logged.anabranch"), ROUTED].concat();
+    let (mut out, origins) = with_modules_traced(&out, &modules, &uses)?;
     // Rows stored before the receiver was partitioned belong to its only partition.
     for kept in out.relations.iter_mut().filter(|relation| lanes.contains(&relation.name)) {
         kept.columns[1].first = Some(Constant::Rust(Tokens(quote::quote!(0))));
     }
     Ok((out, Origins::identity(p).then(&origins)))
-}
-
-fn is_in_name(c: char) -> bool {
-    c.is_alphanumeric() || c == '_'
 }
 
 #[cfg(test)]

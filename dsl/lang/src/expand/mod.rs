@@ -24,6 +24,7 @@ use crate::ir::{
     RoleId, Routing, Rule, Tokens, Var, Version,
 };
 use crate::token::cursor::is_member;
+use crate::use_module;
 use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use std::collections::BTreeMap;
 
@@ -69,12 +70,18 @@ const ROUTED: &str = "
 
 /// The module arguments that describe a message.
 struct Carried {
-    /// `row`, `fact`, `Facts` and `partitions`.
-    arguments: String,
-    /// The same arguments, with typed columns in `row` and the type of one fact instead of `Facts`.
-    typed: String,
-    /// The type of a list of its facts.
-    ty: String,
+    /// A variable for each column: `(c0, c1)`.
+    row: String,
+    /// The same with types: `(c0: u64, c1: bool)`.
+    typed_row: String,
+    /// The row as one value.
+    fact: String,
+    /// The type of that value.
+    fact_type: String,
+    /// The type of a list of such values.
+    facts_type: String,
+    /// The partitions that the row goes to, as an iterable expression.
+    partitions: String,
 }
 
 impl Carried {
@@ -89,8 +96,7 @@ impl Carried {
         let mut local = names.clone();
         let vars: Vec<String> = (0..m.columns.len()).map(|i| local.fresh(&format!("c{i}"))).collect();
         let types: Vec<String> = m.columns.iter().map(|c| c.ty.0.to_string()).collect();
-        let row =
-            vars.iter().zip(&types).map(|(var, ty)| format!("{var}: {ty}")).collect::<Vec<_>>().join(", ");
+        let typed_row = typed_row(vars.iter().zip(&types));
         let role = m.role.map_or("", |r| &p.role(r).name);
         let mut one = |e: &Expr, partition: &dyn Fn(&str) -> String| {
             let there = partition(&columns_in(e, &m.columns, &vars));
@@ -99,7 +105,7 @@ impl Carried {
             }
             // An arithmetic error must route by 0, but inline it would derive nothing.
             let known = names.declare(&format!("{sent}_there"));
-            uses.push(format!("routed({source}, {sent}, ({row}), {there}, {known}) as {known}"));
+            uses.push(use_module!("routed", known; source, sent, row = typed_row, there, known));
             format!("[{known}[{}].unwrap_or({})]", vars.join(", "), partition("0u64"))
         };
         let partitions = match &m.routing {
@@ -108,13 +114,15 @@ impl Carried {
             Some(Routing::To(e)) => one(e, &|number| format!("({number}) % {role}.partitions()")),
             Some(Routing::All) => format!("0..{role}.partitions()"),
         };
-        let (fact, one) = (nested(&vars, "true"), nested(&types, "bool"));
-        Carried {
-            arguments: format!("({}), {fact}, Vec<{one}>, {partitions}", vars.join(", ")),
-            typed: format!("({row}), {fact}, {one}, {partitions}"),
-            ty: format!("Vec<{one}>"),
-        }
+        let (row, fact) = (format!("({})", vars.join(", ")), nested(&vars, "true"));
+        let fact_type = nested(&types, "bool");
+        Carried { row, typed_row, fact, facts_type: format!("Vec<{fact_type}>"), fact_type, partitions }
     }
+}
+
+/// Variables with their types, as a `columns` argument.
+fn typed_row<'a>(columns: impl Iterator<Item = (&'a String, impl std::fmt::Display)>) -> String {
+    format!("({})", Vec::from_iter(columns.map(|(var, ty)| format!("{var}: {ty}"))).join(", "))
 }
 
 /// Turns the messages that `which` selects into events, and makes their sending rules derive a local event instead.

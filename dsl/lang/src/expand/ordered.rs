@@ -24,6 +24,7 @@ use crate::driver::with_modules_traced;
 use crate::fresh::Names;
 use crate::ir::Origins;
 use crate::ir::{Expr, Head, Protocol, RelId, Relation, RoleId};
+use crate::use_module;
 use std::collections::BTreeMap;
 
 /// Expands all ordered messages and held parts into plain rules.
@@ -60,29 +61,26 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
         let (mut gathered, mut types) = (Vec::new(), Vec::new());
         for (i, (message, sent)) in kinds.iter().enumerate() {
             let (sent, arrived) = (&out.relation(*sent).name, &p.relation(*message).name);
-            let Carried { arguments, ty, .. } =
+            let Carried { row, fact, facts_type, partitions, .. } =
                 Carried::of(p, p.relation(*message), [source, sent], &mut names, &mut uses);
             let bundle = names.fresh(&format!("{called}_all{i}"));
             let mut content = vec!["_".to_owned(); kinds.len()];
             content[i].clone_from(&list);
             let content = nested(&content, "");
-            uses.push(format!(
-                "kind({source}, {target}, {sent}, {arrived}, {arguments}, {bundle}, {used}, {taken}, ({list}), {content}) as {bundle}"
-            ));
+            uses.push(use_module!("kind", bundle;
+                source, target, sent, arrived, row, fact, Facts = facts_type, partitions, bundle, used, taken,
+                list = format!("({list})"), content));
             gathered.push(format!("{bundle}[{lane}].unwrap_or_default()"));
-            types.push(ty);
+            types.push(facts_type);
         }
         let (gathered, ty) = (nested(&gathered, ""), nested(&types, ""));
-        let ends = format!("{numbered}, {taken}");
-        uses.push(format!(
-            "stream({source}, {target}, ({lane}: u64), {used}, {gathered}, {ty}, {ends}) as {called}"
-        ));
+        uses.push(use_module!("stream", called;
+            source, target, lane = format!("({lane}: u64)"), used, gathered, Content = ty, numbered, taken));
         if p.role(sender).held {
             let Held { streams, now, open } =
                 held.entry(sender).or_insert_with(|| Held::new(&mut out, sender, &mut names, &mut uses));
-            uses.push(format!(
-                "receipts({source}, {target}, {ends}, {streams}, {now}, {open}) as {called}_receipts"
-            ));
+            uses.push(use_module!("receipts", format!("{called}_receipts");
+                source, target, numbered, taken, streams, now, open));
         }
     }
     out.roles.iter_mut().for_each(|r| r.held = false);

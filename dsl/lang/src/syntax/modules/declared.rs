@@ -1,6 +1,6 @@
 //! Parses `module name(parameters) { … }` and the arguments of its uses.
 
-use super::moved;
+use super::{group, moved};
 use crate::diag::Diagnostic;
 use crate::syntax::lexical;
 use crate::syntax::rules::docs_of;
@@ -68,6 +68,9 @@ pub(super) enum Kind {
     Columns,
     Type,
     Value,
+    /// Modifiers of declarations, such as `(durable)` or `()`. It exists for [templates](super::template), so messages
+    /// do not offer it.
+    Keywords,
 }
 
 impl Kind {
@@ -80,12 +83,15 @@ impl Kind {
     ];
 
     fn what(self) -> &'static str {
-        Kind::ALL.iter().find(|(_, kind, _)| *kind == self).map_or("", |(.., what)| what)
+        Kind::ALL
+            .iter()
+            .find(|(_, kind, _)| *kind == self)
+            .map_or("keywords in parentheses", |(.., what)| what)
     }
 }
 
 /// A parameter.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Param {
     pub name: Ident,
     pub kind: Kind,
@@ -229,6 +235,19 @@ impl Module {
         }
     }
 
+    /// A copy of the module with the arguments in place of its [`Kind::Keywords`] parameters; `None` if it has none.
+    pub fn with_keywords(&self, given: &[Option<Raw>]) -> Option<Module> {
+        let mut body: Option<Vec<TokenTree>> = None;
+        for (param, given) in self.params.iter().zip(given).filter(|(param, _)| param.kind == Kind::Keywords)
+        {
+            if let Some([TokenTree::Group(keywords)]) = given.as_ref().map(|raw| &raw.tokens[..]) {
+                let before: &[TokenTree] = body.as_deref().unwrap_or(&self.body);
+                body = Some(replaced(before, &param.name, keywords));
+            }
+        }
+        body.map(|body| Module { name: self.name.clone(), params: self.params.clone(), body, ..*self })
+    }
+
     /// The argument for each parameter, given by position or by name.
     pub fn arguments(&self, used: &Ident, group: &Group, errors: &mut Vec<Diagnostic>) -> Vec<Option<Raw>> {
         let inside = flatten(group.stream());
@@ -286,6 +305,10 @@ impl Param {
                 return columns(g).map(Bound::Columns);
             }
             (Kind::Type, _) if syn::parse2::<syn::Type>(given.stream()).is_ok() => {}
+            // `Module::with_keywords` has left no use of the parameter.
+            (Kind::Keywords, [TokenTree::Group(g)]) if g.delimiter() == Delimiter::Parenthesis => {
+                return Ok(Bound::Tokens(Vec::new()));
+            }
             (Kind::Value, [_, ..]) => return Ok(Bound::Tokens(operand(given))),
             _ => {
                 let text = format!("`{}` stands for {}", self.name, self.kind.what());
@@ -294,6 +317,16 @@ impl Param {
         }
         Ok(Bound::Tokens(given.tokens.clone()))
     }
+}
+
+/// The tokens with the contents of `keywords` in place of each `name`.
+fn replaced(tokens: &[TokenTree], name: &Ident, keywords: &Group) -> Vec<TokenTree> {
+    let one = |tree: &TokenTree| match tree {
+        TokenTree::Ident(word) if word == name => moved(keywords.stream(), word.span()),
+        TokenTree::Group(g) => vec![group(g, replaced(&flatten(g.stream()), name, keywords))],
+        _ => vec![tree.clone()],
+    };
+    tokens.iter().flat_map(one).collect()
 }
 
 /// `name: kind = default`.
@@ -308,10 +341,13 @@ fn param(tokens: &[TokenTree], outer: Span) -> Result<Param, Diagnostic> {
         return Err(c.expected("`:` and what the parameter stands for").help(kinds()));
     }
     let kind = match c.peek() {
-        Some(TokenTree::Ident(word)) => Kind::ALL.iter().find(|(known, ..)| word == known),
+        Some(TokenTree::Ident(word)) if word == "keywords" => Some(Kind::Keywords),
+        Some(TokenTree::Ident(word)) => {
+            Kind::ALL.iter().find(|(known, ..)| word == known).map(|(_, kind, _)| *kind)
+        }
         _ => None,
     };
-    let Some((_, kind, _)) = kind else {
+    let Some(kind) = kind else {
         return Err(c.expected("what the parameter stands for").help(kinds()));
     };
     c.bump();
@@ -324,7 +360,7 @@ fn param(tokens: &[TokenTree], outer: Span) -> Result<Param, Diagnostic> {
         c.finish("`=` or `,`")?;
         None
     };
-    Ok(Param { name, kind: *kind, default })
+    Ok(Param { name, kind, default })
 }
 
 /// Rejects names that are keywords of the language or of Rust.

@@ -7,6 +7,7 @@
 
 mod declared;
 mod filling;
+pub mod template;
 
 use super::Files;
 use super::rules::docs_of;
@@ -413,6 +414,8 @@ impl Expander<'_> {
                 .filter_map(|(given, param)| Some((given.as_ref()?.span, param.name.clone())))
                 .collect(),
         });
+        // Keywords decide what a statement declares, so they are substituted first.
+        let module = module.with_keywords(&given).map_or(module, Rc::new);
         let declares = self.declares(&module, std::slice::from_ref(&text));
         // An external module must not read the user's relations, or its meaning would depend on its user.
         if origin != Origin::Protocol {
