@@ -40,14 +40,14 @@
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Cone, CrossingKind, Sides, Violation, units};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Method, Shown};
+use crate::decouple::{Carries, Established, Method};
 use crate::verdict::{Assumption, Outcome};
 use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RuleId, Version};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "asymmetric";
 
-const METHOD: Method = Method { name: NAME, carries: Carries::HeldUnits, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::HeldUnits, check_precondition };
 
 /// Splits off a part, and makes the upstream part wait for the downstream part. [`Cut::general`] allows an upstream
 /// part that deletes, replaces or negates.
@@ -55,7 +55,7 @@ pub fn asymmetric(p: &Protocol, cut: &Cut) -> Outcome {
     METHOD.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Violation> {
+fn check_precondition(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Established, Violation> {
     units::levels(s, "move it too, or send the value in an event")?;
     let feeds: Vec<RuleId> = s.rules_on(s.up).collect();
     for id in &feeds {
@@ -64,24 +64,24 @@ fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Violation> {
     }
     awaited(s)?;
     first_ticks(s)?;
-    let mut shown = Shown { pure: feeds.clone(), ..Shown::default() };
+    let mut established = Established { pure: feeds.clone(), ..Established::default() };
     let how = match feeds.iter().try_for_each(|id| accumulates(s, *id)) {
         Ok(()) => "the upstream part does not delete, replace or negate",
         Err(why) if !cut.general => return Err(why),
         Err(_) => {
-            shown.assumptions.push(Assumption::Other(
+            established.assumptions.push(Assumption::Other(
                 "the upstream part need not be monotone, because its units are processed in order and its outputs wait for them (requested by `general`)"
                     .into(),
             ));
             "as requested, the upstream part may delete, replace or negate"
         }
     };
-    shown.say("level", "no state crosses the split", &feeds);
-    shown.say("first-tick", "facts cross the split only in the first tick of a macro-step", &feeds);
-    shown.say("kept", "the upstream part has no durable state", &feeds);
-    shown.say("ordered", "the upstream part sends no other ordered messages", &feeds);
-    shown.say("general", how, &feeds);
-    Ok(shown)
+    established.record("level", "no state crosses the split", &feeds);
+    established.record("first-tick", "facts cross the split only in the first tick of a macro-step", &feeds);
+    established.record("kept", "the upstream part has no durable state", &feeds);
+    established.record("ordered", "the upstream part sends no other ordered messages", &feeds);
+    established.record("general", how, &feeds);
+    Ok(established)
 }
 
 /// Checks that no held sender gets the acknowledgement for a unit before both parts have processed that unit.
@@ -133,7 +133,7 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Violation> {
             .filter(|l| walk::body_mentions(std::slice::from_ref(*l)).iter().any(|m| m.rel == c.rel))
             .map(std::slice::from_ref)
             .collect();
-        let right = match &c.way {
+        let right = match &c.kind {
             CrossingKind::Event => events.contains(&c.rel),
             CrossingKind::Edge(_) | CrossingKind::Join(_) => {
                 let reader = *c.rules.first().expect("an edge is read by rules");

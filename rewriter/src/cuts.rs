@@ -187,18 +187,18 @@ impl<'p> Graph<'p> {
         let mut reads = BTreeMap::new();
         let mut read = BTreeSet::new();
         for id in &rules {
-            let mut mine: BTreeSet<RelId> = walk::mentions(&p.rules[id.index()])
+            let mut rule_reads: BTreeSet<RelId> = walk::mentions(&p.rules[id.index()])
                 .iter()
                 .map(|m| m.rel)
                 .filter(|r| !statics.contains(r))
                 .collect();
-            for timer in mine.clone() {
-                mine.extend(
+            for timer in rule_reads.clone() {
+                rule_reads.extend(
                     walk::timer_mentions(p, timer).iter().map(|m| m.rel).filter(|r| !statics.contains(r)),
                 );
             }
-            read.extend(mine.iter().copied());
-            reads.insert(*id, mine);
+            read.extend(rule_reads.iter().copied());
+            reads.insert(*id, rule_reads);
         }
         let leaf = |id: &RuleId| {
             let rule = &p.rules[id.index()];

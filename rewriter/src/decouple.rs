@@ -2,7 +2,7 @@
 
 use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation, fate, walk};
 use crate::cut::Cut;
-use crate::obligations::{self, Cutting, Ticks};
+use crate::obligations::{self, DividedRole, Ticks};
 use crate::split;
 use crate::verdict::{Assumption, Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_lang::ir::{Hole, Pattern, Protocol, Rule, RuleId};
@@ -15,7 +15,7 @@ pub(crate) struct Method {
     /// How facts cross the split.
     pub carries: Carries,
     /// Checks the precondition under which the arrival time of those facts is unobservable.
-    pub argue: fn(&Sides<'_>, &Cone, &Cut) -> Result<Shown, Violation>,
+    pub check_precondition: fn(&Sides<'_>, &Cone, &Cut) -> Result<Established, Violation>,
 }
 
 /// How facts travel from one part to the other.
@@ -34,16 +34,16 @@ pub(crate) enum Carries {
 
 /// The facts and assumptions that a rewrite's argument depends on.
 #[derive(Default)]
-pub(crate) struct Shown {
+pub(crate) struct Established {
     pub established: Vec<(&'static str, String, Vec<RuleId>)>,
     pub assumptions: Vec<Assumption>,
     /// The rules whose functions must be pure.
     pub pure: Vec<RuleId>,
 }
 
-impl Shown {
+impl Established {
     /// Records that a precondition item holds, and why.
-    pub fn say(&mut self, item: &'static str, because: impl Into<String>, rules: &[RuleId]) {
+    pub fn record(&mut self, item: &'static str, because: impl Into<String>, rules: &[RuleId]) {
         self.established.push((item, because.into(), rules.to_vec()));
     }
 }
@@ -51,10 +51,10 @@ impl Shown {
 impl Method {
     /// Splits off a part.
     pub fn split(&self, p: &Protocol, cut: &Cut) -> Outcome {
-        self.carried_out(p, cut).map_err(|why| why.refuse(self.name))
+        self.checked_split(p, cut).map_err(|why| why.refuse(self.name))
     }
 
-    fn carried_out(&self, p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
+    fn checked_split(&self, p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
         let sides = match self.carries {
             Carries::Nothing | Carries::Facts { .. } => Sides::of(p, cut, Side::Stays)?,
             Carries::Units => Sides::relayed(p, cut, Side::Stays)?,
@@ -104,23 +104,23 @@ impl Method {
             Carries::Units => (Ticks::Own, Ticks::Units),
             Carries::HeldUnits => (Ticks::Held, Ticks::Own),
         };
-        let cutting = Cutting::split(s, cone, up, down);
-        obligations::check(&cutting)?;
+        let divided_role = DividedRole::split(s, cone, up, down);
+        obligations::check(&divided_role)?;
         if self.carries != Carries::Nothing {
             one_way(s)?;
             carried(s)?;
         }
-        let shown = (self.argue)(s, cone, cut)?;
-        let (mut established, mut assumptions) = obligations::answers(&cutting, self.name)?;
+        let proved = (self.check_precondition)(s, cone, cut)?;
+        let (mut established, mut assumptions) = obligations::answers(&divided_role, self.name)?;
         if self.carries != Carries::Nothing {
             let because = "facts cross the split in one direction only".into();
             established.push(self.evidence("independent", because, Vec::new()));
         }
         established.extend(
-            shown.established.into_iter().map(|(name, because, rules)| self.evidence(name, because, rules)),
+            proved.established.into_iter().map(|(name, because, rules)| self.evidence(name, because, rules)),
         );
-        assumptions.extend(shown.assumptions);
-        let exprs = shown.pure.iter().flat_map(|id| walk::exprs(s.rule(*id)));
+        assumptions.extend(proved.assumptions);
+        let exprs = proved.pure.iter().flat_map(|id| walk::exprs(s.rule(*id)));
         let functions: BTreeSet<String> = exprs.flat_map(crate::analysis::rust::functions).collect();
         assumptions.extend(functions.into_iter().map(|function| Assumption::Pure { function }));
         Ok((established, assumptions))
@@ -143,12 +143,12 @@ fn carried(s: &Sides<'_>) -> Result<(), Violation> {
         let projects = |m: &walk::Mention<'_>| {
             m.rel == c.rel && m.atom.is_some_and(|a| !matches!(a.args.first(), Some(Pattern::Var(_))))
         };
-        let draws = |rule: &&Rule| {
+        let generates_value = |rule: &&Rule| {
             walk::exprs(rule).into_iter().flat_map(walk::holes).any(|hole| *hole == Hole::Unique)
                 && walk::mentions(rule).iter().any(projects)
         };
-        if matches!(&c.way, CrossingKind::Edge(wild) if wild.contains(&true))
-            && let Some(rule) = c.rules.iter().map(|id| s.rule(*id)).find(draws)
+        if matches!(&c.kind, CrossingKind::Edge(wild) if wild.contains(&true))
+            && let Some(rule) = c.rules.iter().map(|id| s.rule(*id)).find(generates_value)
         {
             return Err(Violation::new(
                 "draws",

@@ -21,10 +21,10 @@
 //! tick that sent the fact. From then on both protocols behave the same, and different keys never interact.
 
 use crate::analysis::rust::may_stop;
-use crate::analysis::{Cone, CrossingKind, Sides, Violation, cone, echo as echoing};
+use crate::analysis::{Cone, CrossingKind, Sides, Violation, cone, echo as analysis};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Method, Shown};
-use crate::obligations::prompt;
+use crate::decouple::{Carries, Established, Method};
+use crate::obligations::timer_assumptions;
 use crate::verdict::{Assumption, Outcome};
 use anabranch_lang::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
 use std::collections::BTreeSet;
@@ -32,17 +32,17 @@ use std::collections::BTreeSet;
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "echo";
 
-const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, check_precondition };
 
 /// Splits off a part that receives only the crossing facts, and responses to its own messages.
 pub fn echo(p: &Protocol, cut: &Cut) -> Outcome {
     METHOD.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
-    let rules = echoing::bound_rules(s, cone);
+fn check_precondition(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Established, Violation> {
+    let rules = analysis::key_preserving_rules(s, cone);
     let event = event(s, &rules)?;
-    if let Some(place) = echoing::lookup(s, &rules) {
+    if let Some(place) = analysis::find_lookup(s, &rules) {
         return Err(Violation::new("key", place, "a look-up cannot be shown to stay within the key")
             .here("looked up here")
             .help("join with an atom instead"));
@@ -60,11 +60,12 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
     }
     // The key consists of every column that all of the part's rules preserve.
     let columns = s.relation(event).columns.len();
-    let apart = |places: echoing::Places| match echoing::meets(s, event, &places) {
-        None => Ok(places),
-        Some(against) => Err(against),
-    };
-    let column = |c| echoing::column(s, cone, event, c).and_then(apart);
+    let without_collision =
+        |positions: analysis::KeyPositions| match analysis::key_collision(s, event, &positions) {
+            None => Ok(positions),
+            Some(violation) => Err(violation),
+        };
+    let column = |c| analysis::key_positions(s, cone, event, c).and_then(without_collision);
     let found: Vec<Result<_, Violation>> = (0..columns).map(column).collect();
     let key: Vec<usize> = (0..columns).filter(|c| found[*c].is_ok()).collect();
     if key.is_empty() {
@@ -73,8 +74,8 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
                 .help("give it a key")
         }));
     }
-    let places: Vec<_> = found.into_iter().flatten().collect();
-    if let Some(id) = rules.iter().find(|id| !echoing::groups(s, &places, **id)) {
+    let positions: Vec<_> = found.into_iter().flatten().collect();
+    if let Some(id) = rules.iter().find(|id| !analysis::groups_by_key(s, &positions, **id)) {
         return Err(Violation::new("key", s.rule(*id).place, "this aggregates over several keys at once")
             .here("facts of two keys may arrive here in one tick, although the original has them in two")
             .help("let the head carry the key"));
@@ -96,7 +97,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
                 .help("read it in the part that stays, or make it a message that responds to the new part"));
             }
             if echoed.insert(m.rel) {
-                echoing::echoes(s, cone, m.rel, &places)
+                analysis::check_echo(s, cone, m.rel, &positions)
                     .map_err(|why| why.label(m.place, format!("`{}` is read here", s.name(m.rel))))?;
             }
         }
@@ -119,9 +120,9 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
     forgets(s, cone, event)?;
     is_idle(s, cone)?;
     let names: Vec<String> = key.iter().map(|c| s.relation(event).columns[*c].name.clone()).collect();
-    let mut shown = Shown { pure: rules.clone(), ..Shown::default() };
-    shown.assumptions.extend(prompt(s.p, &rules));
-    shown.assumptions.push(Assumption::Key {
+    let mut established = Established { pure: rules.clone(), ..Established::default() };
+    established.assumptions.extend(timer_assumptions(s.p, &rules));
+    established.assumptions.push(Assumption::Key {
         relation: s.name(event).to_string(),
         columns: names.clone(),
         once: true,
@@ -129,10 +130,18 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
     });
     let echoed: Vec<&str> = echoed.into_iter().map(|r| s.name(r)).collect();
     let heard = if echoed.is_empty() { "no messages".into() } else { echoed.join(", ") };
-    shown.say("event", format!("only `{}` crosses the split", s.name(event)), &rules);
-    shown.say("key", format!("every rule of the part concerns a single ({})", names.join(", ")), &rules);
-    shown.say("echo", format!("the part receives only responses to its own messages: {heard}"), &rules);
-    Ok(shown)
+    established.record("event", format!("only `{}` crosses the split", s.name(event)), &rules);
+    established.record(
+        "key",
+        format!("every rule of the part concerns a single ({})", names.join(", ")),
+        &rules,
+    );
+    established.record(
+        "echo",
+        format!("the part receives only responses to its own messages: {heard}"),
+        &rules,
+    );
+    Ok(established)
 }
 
 /// The one event that crosses.
@@ -143,7 +152,7 @@ fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Violation> {
         .filter(|c| !c.timers.is_empty() || c.rules.iter().any(|r| rules.contains(r)))
         .collect();
     for c in &read {
-        if c.way != CrossingKind::Event {
+        if c.kind != CrossingKind::Event {
             return Err(Violation::new(
                 "event",
                 c.place,
@@ -173,7 +182,7 @@ fn is_idle(s: &Sides<'_>, cone: &Cone) -> Result<(), Violation> {
         matches!(s.relation(**rel).kind, RelationKind::Timer(_))
             || crate::analysis::walk::readers(s.p, **rel).iter().any(forgets)
     };
-    let Some(rel) = echoing::active_before_crossing(s, cone).iter().find(acts).copied() else {
+    let Some(rel) = analysis::active_before_crossing(s, cone).iter().find(acts).copied() else {
         return Ok(());
     };
     let message =
@@ -191,7 +200,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Violation> {
         _ => false,
     };
     if let Some(id) = s.rules_on(cone::down(s)).find(meets)
-        && let Some(longer) = echoing::prolongs(s, cone, event)
+        && let Some(longer) = analysis::second_tick_rule(s, cone, event)
     {
         let message =
             format!("this may delete rows while the effects of `{}` are still in progress", s.name(event));
@@ -209,7 +218,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Violation> {
         let mut seen = 0;
         for c in crossing {
             seen += 1;
-            if c.way == CrossingKind::Level || seen > 1 {
+            if c.kind == CrossingKind::Level || seen > 1 {
                 return Err(Violation::new(
                     "event",
                     c.place,

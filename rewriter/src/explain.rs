@@ -135,7 +135,7 @@ const KEYS_SEQUENCED: usize = 4;
 /// monotone rewrite, which requires least of the rules, and the items that fail for the others. A key that co-hashing
 /// refuses is tried with a sequencer.
 pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
-    let mut ways = Vec::new();
+    let mut options = Vec::new();
     let mut candidates = cohash::find_keys(p, role);
     candidates.sort_by_cached_key(|key| key.verdict.is_err() || is_skewed(p, &key.routings));
     let refused =
@@ -143,12 +143,12 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
     let mut likely: Vec<String> = refused.cloned().collect();
     let sent = sent_by_clients(p, role);
     likely.sort_by_cached_key(|key| {
-        let is_natural = cohash::near::is_natural(p, role, key);
+        let is_natural = cohash::nearest_key::is_natural(p, role, key);
         Reverse((is_natural && sent.contains(key), is_natural, cohash::known(p, role, key)))
     });
     likely.truncate(KEYS_SEQUENCED);
     for candidate in candidates {
-        ways.extend(key_ways(
+        options.extend(key_options(
             p,
             role,
             [vec![candidate.key], candidate.also].concat(),
@@ -156,28 +156,31 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
             candidate.verdict,
         ));
     }
-    ways.sort_by_key(
-        |way| matches!(&way.rewrite, Rewrite::Partial { key, .. } if is_only_request_id(p, role, key)),
+    options.sort_by_key(
+        |option| matches!(&option.rewrite, Rewrite::Partial { key, .. } if is_only_request_id(p, role, key)),
     );
-    if !ways.iter().any(|way| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok()) {
+    if !options
+        .iter()
+        .any(|option| matches!(option.rewrite, Rewrite::Cohash { .. }) && option.verdict.is_ok())
+    {
         // `carry` costs less than a sequencer.
-        ways.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
+        options.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
     }
     let (traffic, names) = (Traffic::of(p), Names::of(p));
     let mut all: Vec<(usize, Cut)> = cuts::cuts(p, &p.role(role).name).into_iter().enumerate().collect();
     all.sort_by_cached_key(|(_, cut)| Reverse(traffic.saving(cut)));
     all.truncate(CUTS_EXAMINED);
     all.sort();
-    ways.extend(all.iter().filter_map(|(_, cut)| split_way(p, role, &traffic, &names, cut)));
-    ways.sort_by_key(|way| match way.gain {
-        _ if way.partitions() => (0, Reverse(0)),
+    options.extend(all.iter().filter_map(|(_, cut)| split_option(p, role, &traffic, &names, cut)));
+    options.sort_by_key(|option| match option.gain {
+        _ if option.partitions() => (0, Reverse(0)),
         Some(Gain::Part { relieves, .. }) => (1, Reverse(relieves)),
         _ => (2, Reverse(0)),
     });
-    ways
+    options
 }
 
-fn split_way(
+fn split_option(
     p: &Protocol,
     role: RoleId,
     traffic: &Traffic<'_>,
@@ -187,7 +190,7 @@ fn split_way(
     let moved: Vec<String> = cut.heads.iter().map(|h| format!("`{h}`")).collect();
     let titled = |name: &str| format!("{name}: split {} off {}", moved.join(", "), cut.role);
     let gain = |relieves: i64, after: &Protocol| Some(part(p, role, traffic, cut, relieves, after));
-    let (mut told, mut also): (Option<RewriteOption>, Vec<Item>) = (None, Vec::new());
+    let (mut refused, mut also): (Option<RewriteOption>, Vec<Item>) = (None, Vec::new());
     for decoupling in Decoupling::ALL {
         let (rewrite, title) = (Rewrite::Split(decoupling, cut.clone()), titled(decoupling.name()));
         match apply_rewrite(p, &rewrite) {
@@ -202,7 +205,7 @@ fn split_way(
             }
             Err(refusal) if decoupling == Decoupling::Monotone => {
                 let verdict = Err(refusal);
-                told = Some(RewriteOption {
+                refused = Some(RewriteOption {
                     rewrite,
                     before: None,
                     title,
@@ -228,7 +231,7 @@ fn split_way(
             return Some(RewriteOption { rewrite, before, title, verdict, also: Vec::new(), gain });
         }
     }
-    told.map(|way| RewriteOption { also, ..way })
+    refused.map(|option| RewriteOption { also, ..option })
 }
 
 /// If a cut moves only one message or response: the naming step that gives it an event, and the resulting protocol.
@@ -283,7 +286,7 @@ fn rules(p: &Protocol, role: RoleId) -> usize {
 }
 
 /// Reports co-hashing by `keys`, which share one verdict. If it is refused, tries each `likely` key with a sequencer.
-fn key_ways(
+fn key_options(
     p: &Protocol,
     role: RoleId,
     keys: Vec<String>,
@@ -302,23 +305,23 @@ fn key_ways(
     if whole.verdict.is_ok() {
         return vec![whole];
     }
-    let mut ways = vec![whole];
+    let mut options = vec![whole];
     let mut refused: Vec<Item> = Vec::new();
-    for way in keys
+    for option in keys
         .iter()
         .filter(|key| likely.contains(key))
         .map(|key| sequenced(p, role, key))
-        .filter(|way| !is_needless(way))
+        .filter(|option| !is_needless(option))
     {
         // One refusal of a kind is enough.
-        match &way.verdict {
+        match &option.verdict {
             Err(refusal) if refused.contains(&refusal.item) => continue,
             Err(refusal) => refused.push(refusal.item),
             Ok(_) => {}
         }
-        ways.push(way);
+        options.push(option);
     }
-    ways
+    options
 }
 
 /// Whether a key is `req`, and no message or table has it. A sequencer would then hold all state, so other keys come first.
@@ -352,8 +355,8 @@ fn sequenced(p: &Protocol, role: RoleId, key: &str) -> RewriteOption {
 }
 
 /// Whether the refusal only says that a sequencer would not help, which is not worth reporting.
-fn is_needless(way: &RewriteOption) -> bool {
-    way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "needless")
+fn is_needless(option: &RewriteOption) -> bool {
+    option.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "needless")
 }
 
 /// The number of rules that a sequencer runs: its own, and the sealed rules that send.
@@ -372,9 +375,9 @@ pub(crate) fn sequencer(p: &Protocol, role: &str) -> String {
 }
 
 /// The parts of a split that can be partitioned, each with its finest key that is not skewed.
-fn keys_after(p: &Protocol, way: &RewriteOption) -> Option<Vec<(String, String)>> {
-    let Rewrite::Split(_, cut) = &way.rewrite else { return None };
-    let mut steps = way.before.iter().chain([&way.rewrite]);
+fn keys_after(p: &Protocol, option: &RewriteOption) -> Option<Vec<(String, String)>> {
+    let Rewrite::Split(_, cut) = &option.rewrite else { return None };
+    let mut steps = option.before.iter().chain([&option.rewrite]);
     let after =
         steps.try_fold(p.clone(), |p, step| apply_rewrite(&p, step).map(|done| done.protocol)).ok()?;
     let halves =
@@ -396,7 +399,7 @@ pub struct Outlook {
     /// Whether the role is already partitioned.
     pub partitioned: bool,
     /// All candidate rewrites, as [`rewrite_options`] returns them.
-    pub ways: Vec<RewriteOption>,
+    pub options: Vec<RewriteOption>,
     /// The key that would partition the role without the rules that the first obstacles name.
     pub nearly: Option<String>,
     /// The key that those obstacles concern, unless they rule out every key.
@@ -438,7 +441,7 @@ impl Obstacle {
             true => vec![format!("partitioning {}{by}", role.role)],
             false => self.keys.clone(),
         };
-        let all = role.ways.iter().filter(|way| !way.partitions()).count();
+        let all = role.options.iter().filter(|option| !option.partitions()).count();
         let n = self.splits.len();
         if n > 1 && n == all {
             out.push(format!("all {n} ways to split {}", role.role));
@@ -481,27 +484,28 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         let verdict = apply_rewrite(p, &rewrite).map(|done| done.justification);
         let carried =
             (verdict.is_err() && !carry::inputs(p, role, key).is_empty()).then(|| carried(p, role, key));
-        key_ways(p, role, vec![key.into()], &[key.into()], verdict).into_iter().chain(carried).collect()
+        key_options(p, role, vec![key.into()], &[key.into()], verdict).into_iter().chain(carried).collect()
     };
-    let mut ways = key.map_or_else(|| rewrite_options(p, role), only);
+    let mut options = key.map_or_else(|| rewrite_options(p, role), only);
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
     let (partitioned, mut then) = (p.role(role).partitioned, BTreeMap::new());
-    if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
-        let best = ways.iter().filter(|way| way.verdict.is_ok() && way.relieves()).take(table::SPLITS);
-        then.extend(best.filter_map(|way| Some((way.title.clone(), keys_after(p, way)?))));
+    if !partitioned && !options.iter().any(|option| option.partitions() && option.verdict.is_ok()) {
+        let best =
+            options.iter().filter(|option| option.verdict.is_ok() && option.relieves()).take(table::SPLITS);
+        then.extend(best.filter_map(|option| Some((option.title.clone(), keys_after(p, option)?))));
         let near = cohash::near(p, role, key);
         (nearly, tried) = (near.key, near.tried);
         near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
         // The key that the obstacles concern may not have been tried with a sequencer yet.
         let sequenced = tried.as_ref().map(|key| sequenced(p, role, key));
-        ways.extend(
-            sequenced.filter(|way| !is_needless(way) && ways.iter().all(|other| other.title != way.title)),
-        );
+        options.extend(sequenced.filter(|option| {
+            !is_needless(option) && options.iter().all(|other| other.title != option.title)
+        }));
     }
-    let plainly = |way: &RewriteOption| {
-        matches!(way.rewrite, Rewrite::Cohash { .. } | Rewrite::Carry { .. }) && way.verdict.is_ok()
+    let plainly = |option: &RewriteOption| {
+        matches!(option.rewrite, Rewrite::Cohash { .. } | Rewrite::Carry { .. }) && option.verdict.is_ok()
     };
-    if !partitioned && obstacles.is_empty() && !ways.iter().any(plainly) {
+    if !partitioned && obstacles.is_empty() && !options.iter().any(plainly) {
         // A small edit may make the sequencer unnecessary.
         let near = cohash::near(p, role, key);
         let requested = |key: &String| {
@@ -509,9 +513,9 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             p.relations.iter().any(|r| r.role == Some(role) && by(r))
         };
         let offered = |key: &String| {
-            ways.iter().any(|way| {
-                way.verdict.is_ok()
-                    && matches!(&way.rewrite, Rewrite::Partial { key: other, .. } if other == key)
+            options.iter().any(|option| {
+                option.verdict.is_ok()
+                    && matches!(&option.rewrite, Rewrite::Partial { key: other, .. } if other == key)
             })
         };
         if near.key.is_some() || near.tried.as_ref().is_some_and(|key| requested(key) && !offered(key)) {
@@ -519,29 +523,29 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
         }
     }
-    let splits = |way: &RewriteOption, cut: &Cut| {
-        way.verdict.is_ok()
-            && matches!(&way.rewrite, Rewrite::Split(_, other) if HeadList::of(other) == HeadList::of(cut))
+    let splits = |option: &RewriteOption, cut: &Cut| {
+        option.verdict.is_ok()
+            && matches!(&option.rewrite, Rewrite::Split(_, other) if HeadList::of(other) == HeadList::of(cut))
     };
-    for way in &ways {
-        let Err(refusal) = &way.verdict else { continue };
+    for option in &options {
+        let Err(refusal) = &option.verdict else { continue };
         let obstacle = obstacle(&mut obstacles, refusal, false);
-        match &way.rewrite {
+        match &option.rewrite {
             // A cut that separates the rules of one head was a bad candidate, and says nothing about the program.
             Rewrite::Split(_, cut)
-                if refusal.item.name == "heads" || ways.iter().any(|way| splits(way, cut)) => {}
+                if refusal.item.name == "heads" || options.iter().any(|option| splits(option, cut)) => {}
             Rewrite::Split(_, cut) => obstacle.splits.push(HeadList::of(cut)),
             Rewrite::Partial { key, .. } => {
-                obstacle.keys.push(way.title.clone());
+                obstacle.keys.push(option.title.clone());
                 obstacle.sequenced_keys.push(key.clone());
             }
-            _ => obstacle.keys.push(way.title.clone()),
+            _ => obstacle.keys.push(option.title.clone()),
         }
     }
     obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty() && key.is_none());
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
     // Without a key that clients send, state that all inputs share is the purpose of the role.
-    if !ways.iter().any(|way| way.partitions() && way.verdict.is_ok())
+    if !options.iter().any(|option| option.partitions() && option.verdict.is_ok())
         && sent_by_clients(p, role).is_empty()
         && let Some(at) = obstacles.iter().position(|o| o.whole && o.refusal.is_keyless)
     {
@@ -569,21 +573,21 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             );
         }
     }
-    let by_id = |way: &RewriteOption| match &way.rewrite {
+    let by_id = |option: &RewriteOption| match &option.rewrite {
         Rewrite::Cohash { key, .. } | Rewrite::Partial { key, .. } => {
             let mut columns = p.relations.iter().filter(|r| r.role == Some(role)).flat_map(|r| &r.columns);
             columns.any(|c| c.name == *key && c.ty.0.to_string() == "Id")
         }
         _ => false,
     };
-    let best = ways.iter().find(|way| way.partitions() && way.verdict.is_ok());
+    let best = options.iter().find(|option| option.partitions() && option.verdict.is_ok());
     let spread = if best.is_some_and(by_id) { ids_spread_by(p) } else { BTreeSet::new() };
-    let after = best.and_then(|way| apply_rewrite(p, &way.rewrite).ok());
+    let after = best.and_then(|option| apply_rewrite(p, &option.rewrite).ok());
     let share_fate = after.is_some_and(|done| done.protocol.role(role).shares_fate);
     Outlook {
         role: p.role(role).name.clone(),
         partitioned,
-        ways,
+        options,
         nearly,
         tried,
         then,
@@ -596,7 +600,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
 /// The columns that route generated ids, and may have few values. An id is routed like the first column of the event
 /// that generates it.
 fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
-    let draws = |rule: &&Rule| {
+    let generates_value = |rule: &&Rule| {
         query::exprs(rule).into_iter().flat_map(query::holes).any(|hole| *hole == Hole::Unique)
     };
     let first = |rule: &Rule| {
@@ -606,7 +610,7 @@ fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
         let column = event.columns.first().filter(|c| !matches!(&*c.ty.0.to_string(), "Req" | "Id"))?;
         Some(format!("{}({})", event.name, column.name))
     };
-    p.rules.iter().filter(draws).filter_map(first).collect()
+    p.rules.iter().filter(generates_value).filter_map(first).collect()
 }
 
 /// Finds or adds the obstacle for a refusal: the one with the same item and message, at any location. An obstacle to

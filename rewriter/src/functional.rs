@@ -20,28 +20,28 @@
 
 use crate::analysis::{Cone, Side, Sides, Violation, maps};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Method, Shown};
+use crate::decouple::{Carries, Established, Method};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "functional";
 
-const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: false }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: false }, check_precondition };
 
 /// Splits off a part that maps each crossing fact.
 pub fn functional(p: &Protocol, cut: &Cut) -> Outcome {
     METHOD.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
+fn check_precondition(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Established, Violation> {
     timers(s, cone)?;
     let rules: Vec<RuleId> = cone.rules.iter().chain(&cone.timed).copied().collect();
     rules.iter().try_for_each(|id| map(s, *id))?;
-    let mut shown = Shown { pure: rules.clone(), ..Shown::default() };
-    shown.say("one-atom", "each rule that depends on a crossing fact reads only that fact", &rules);
-    shown.say("head", "each such rule derives an event, a message or a response", &rules);
-    Ok(shown)
+    let mut established = Established { pure: rules.clone(), ..Established::default() };
+    established.record("one-atom", "each rule that depends on a crossing fact reads only that fact", &rules);
+    established.record("head", "each such rule derives an event, a message or a response", &rules);
+    Ok(established)
 }
 
 fn timers(s: &Sides<'_>, cone: &Cone) -> Result<(), Violation> {

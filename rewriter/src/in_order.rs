@@ -23,11 +23,11 @@
 //! parts share fate, so a crash loses the entries in flight together with the state at both ends; in the original it
 //! loses the outputs of the corresponding steps.
 
-use crate::analysis::accumulate::Growing;
+use crate::analysis::accumulate::Monotonicity;
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Method, Shown};
+use crate::decouple::{Carries, Established, Method};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Atom, Head, Literal, Pattern, Protocol, RelId, RelationKind, RuleId, Version};
 use anabranch_lang::keys::{Keys, Span};
@@ -35,7 +35,7 @@ use anabranch_lang::keys::{Keys, Span};
 /// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "in_order";
 
-const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, check_precondition };
 
 /// Splits off a part that executes the rows of a relation in the order of a cursor.
 pub fn in_order(p: &Protocol, cut: &Cut) -> Outcome {
@@ -49,21 +49,21 @@ struct Gate {
     cursor: Vec<usize>,
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
+fn check_precondition(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Established, Violation> {
     let (entries, reader) = entries(s)?;
     let gate = gate(s, entries, reader)?;
     let rules: Vec<RuleId> = s.rules_on(Side::Moves).collect();
     rules.iter().try_for_each(|id| step(s, &gate, *id))?;
     volatile(s, entries)?;
     let (entries, view) = (s.name(entries), s.name(gate.view));
-    let mut shown = Shown { pure: rules.clone(), ..Shown::default() };
-    shown.say(
+    let mut established = Established { pure: rules.clone(), ..Established::default() };
+    established.record(
         "cursor",
         format!("the part reads `{entries}` only at its cursor, where it has one row"),
         &[reader],
     );
-    shown.say("steps", format!("all effects of the part follow from `new {view}`"), &rules);
-    Ok(shown)
+    established.record("steps", format!("all effects of the part follow from `new {view}`"), &rules);
+    Ok(established)
 }
 
 /// The relation that crosses, and the only rule of the part that reads it.
@@ -81,10 +81,10 @@ fn entries(s: &Sides<'_>) -> Result<(RelId, RuleId), Violation> {
     };
     let merges = s.relation(crossing.rel).columns.iter().any(|column| column.lattice.is_some());
     let readers = Vec::from_iter(crossing.rules.iter().copied());
-    let (&[reader], CrossingKind::Level, false) = (&readers[..], &crossing.way, merges) else {
+    let (&[reader], CrossingKind::Level, false) = (&readers[..], &crossing.kind, merges) else {
         return Err(refuse(crossing.place));
     };
-    crate::monotone::level(s, &mut Growing::new(s), crossing.rel).map_err(|why| why.under("entries"))?;
+    crate::monotone::level(s, &mut Monotonicity::new(s), crossing.rel).map_err(|why| why.under("entries"))?;
     Ok((crossing.rel, reader))
 }
 
@@ -121,7 +121,7 @@ fn gate(s: &Sides<'_>, entries: RelId, reader: RuleId) -> Result<Gate, Violation
     let in_head = |name: &&str| args.iter().position(|e| e.var.as_deref() == Some(*name));
     let cursor: Option<Vec<usize>> = names.iter().map(in_head).collect();
     let cursor = cursor.filter(|cursor| !cursor.is_empty()).ok_or_else(refuse)?;
-    if !Keys::of(s.p).keyed(entries, &key, Span::Life) {
+    if !Keys::of(s.p).keyed(entries, &key, Span::Incarnation) {
         let message = format!("`{}` may have two rows for one `{}`", s.name(entries), names.join("`, `"));
         return Err(Violation::new("one-entry", entry.place, message)
             .here("the part would execute whichever arrives first")

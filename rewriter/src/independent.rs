@@ -17,21 +17,21 @@
 
 use crate::analysis::{Cone, Side, Sides, Violation};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Method, Shown};
+use crate::decouple::{Carries, Established, Method};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Protocol, RelationKind};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "independent";
 
-const METHOD: Method = Method { name: NAME, carries: Carries::Nothing, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Nothing, check_precondition };
 
 /// Splits off a part that shares nothing with the rest of its role.
 pub fn independent(p: &Protocol, cut: &Cut) -> Outcome {
     METHOD.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
+fn check_precondition(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Established, Violation> {
     own_inputs(s)?;
     if let Some(c) = s.crossings.first() {
         let there = if c.to == Side::Moves { "stays" } else { "moves" };
@@ -48,10 +48,10 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
             "also move the rules that derive it; or use the functional or monotone rewrite, which let facts cross the split",
         ));
     }
-    let mut shown = Shown::default();
-    shown.say("nothing-crosses", "neither part reads what the other derives", &[]);
-    shown.say("own-inputs", "no input is read by both parts", &[]);
-    Ok(shown)
+    let mut established = Established::default();
+    established.record("nothing-crosses", "neither part reads what the other derives", &[]);
+    established.record("own-inputs", "no input is read by both parts", &[]);
+    Ok(established)
 }
 
 fn own_inputs(s: &Sides<'_>) -> Result<(), Violation> {

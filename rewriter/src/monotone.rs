@@ -37,13 +37,13 @@
 //! The language lets `forget` rules see their event late, so the delay is allowed. But a relation that they delete from
 //! does not count as only growing.
 
-use crate::analysis::accumulate::{Growing, Growth};
+use crate::analysis::accumulate::{Growth, Monotonicity};
 use crate::analysis::forget::{Forgetting, Spent, forgetting};
 use crate::analysis::rust::may_stop;
 use crate::analysis::walk::Form;
 use crate::analysis::{Cone, CrossingKind, Sides, Violation, cone, maps, sides, walk};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Method, Shown};
+use crate::decouple::{Carries, Established, Method};
 use crate::functional;
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, Version};
@@ -53,16 +53,16 @@ use std::collections::BTreeMap;
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "monotone";
 
-const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, check_precondition };
 
 /// Splits off a part that accumulates the crossing facts.
 pub fn monotone(p: &Protocol, cut: &Cut) -> Outcome {
     METHOD.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
+fn check_precondition(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Established, Violation> {
     let forgetting = forgetting(s, &cone.relations);
-    let mut growing = Growing::new(s);
+    let mut growing = Monotonicity::new(s);
     growing.harmless = forgetting.rules.clone();
     growing.answers = forgetting.answers.clone();
     growing.because = forgetting.against.clone();
@@ -74,21 +74,26 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
         timed(s, cone, &mut growing, *id)?;
         kinds.entry("timer").or_default().push(*id);
     }
-    for c in s.crossings.iter().filter(|c| c.way == CrossingKind::Level) {
+    for c in s.crossings.iter().filter(|c| c.kind == CrossingKind::Level) {
         level(s, &mut growing, c.rel)
             .map_err(|why| why.label(c.place, "it crosses the split as state, because it is read here"))?;
     }
     machines(s, cone)?;
     let pure = cone.rules.iter().chain(&cone.timed).copied().collect();
-    let mut shown = Shown { pure, assumptions: forgetting.assumptions.clone(), ..Shown::default() };
+    let mut established =
+        Established { pure, assumptions: forgetting.assumptions.clone(), ..Established::default() };
     for (kind, rules) in kinds {
-        shown.say(kind, format!("rules of this kind that depend on crossing facts: {}", rules.len()), &rules);
+        established.record(
+            kind,
+            format!("rules of this kind that depend on crossing facts: {}", rules.len()),
+            &rules,
+        );
     }
-    Ok(shown)
+    Ok(established)
 }
 
 /// Checks that state can cross as insertions: it starts empty, and only gains rows.
-pub(crate) fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(), Violation> {
+pub(crate) fn level(s: &Sides<'_>, growing: &mut Monotonicity<'_, '_>, rel: RelId) -> Result<(), Violation> {
     match growing.relation(rel)? {
         Growth::Rows if s.relation(rel).kind == RelationKind::View && sides::given(s.p).contains(&rel) => {
             let message = format!(
@@ -117,7 +122,7 @@ fn kind(
     s: &Sides<'_>,
     cone: &Cone,
     forgetting: &Forgetting,
-    growing: &mut Growing<'_, '_>,
+    growing: &mut Monotonicity<'_, '_>,
     id: RuleId,
 ) -> Result<Kind, Violation> {
     let rule = s.rule(id);
@@ -184,7 +189,7 @@ fn crosses_as_event(s: &Sides<'_>, id: RuleId, m: &walk::Mention<'_>) -> bool {
 fn stored(
     s: &Sides<'_>,
     forgetting: &Forgetting,
-    growing: &mut Growing<'_, '_>,
+    growing: &mut Monotonicity<'_, '_>,
     id: RuleId,
 ) -> Result<Kind, Violation> {
     let rule = s.rule(id);
@@ -212,8 +217,8 @@ fn stored(
         let mut bare = s.p.clone();
         bare.rules[id.index()].body.retain(|l| !spent(l));
         // A row that it skips may overtake the others, and must then be harmless.
-        let Spent { picky, key, .. } = &forgetting.spent[&table];
-        if !picky || Keys::of(&bare).keyed(table, key, Span::Life) {
+        let Spent { is_order_sensitive, key, .. } = &forgetting.spent[&table];
+        if !is_order_sensitive || Keys::of(&bare).keyed(table, key, Span::Incarnation) {
             let sides = Sides { p: &bare, ..s.clone() };
             maps::source(&sides, id).map_err(|why| why.label(rule.place, "in this rule"))?;
             return Ok("store");
@@ -223,7 +228,7 @@ fn stored(
     Ok("store")
 }
 
-fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Violation> {
+fn join(s: &Sides<'_>, growing: &mut Monotonicity<'_, '_>, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     maps_only_counts(s, id)?;
     if walk::aggregates(rule) && rule.head.relation().is_some_and(|head| s.relation(head).is_table()) {
@@ -245,7 +250,7 @@ fn maps_only_counts(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     if walk::aggregates(s.rule(id)) { Ok(()) } else { maps::pure(s, id) }
 }
 
-fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kind, Violation> {
+fn edged(s: &Sides<'_>, growing: &mut Monotonicity<'_, '_>, id: RuleId) -> Result<Kind, Violation> {
     let rule = s.rule(id);
     maps::pure(s, id)?;
     let mut driven = false;
@@ -301,7 +306,12 @@ fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kin
     }
 }
 
-fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Violation> {
+fn forgets(
+    s: &Sides<'_>,
+    cone: &Cone,
+    growing: &mut Monotonicity<'_, '_>,
+    id: RuleId,
+) -> Result<(), Violation> {
     cone::forgets_early(s, cone, id, "negation")?;
     let rule = s.rule(id);
     let mut event = None;
@@ -344,7 +354,12 @@ fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId
     }
 }
 
-fn timed(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Violation> {
+fn timed(
+    s: &Sides<'_>,
+    cone: &Cone,
+    growing: &mut Monotonicity<'_, '_>,
+    id: RuleId,
+) -> Result<(), Violation> {
     let rule = s.rule(id);
     let timer = cone::timer_of(s, id).expect("a timer's rule has a timer");
     let RelationKind::Timer(rows) = &s.relation(timer).kind else { unreachable!("a timer") };

@@ -8,7 +8,7 @@
 //! | item | requires |
 //! |---|---|
 //! | `sends` | the rules send one message, or one kind of response to one request; no expression that may panic moves ahead of its guard |
-//! | `draws` | no value is generated or aggregated per receiver of a broadcast, since it would be computed once for all; a block's event merges no matches that its rules count or generate values for, and ids keep their routing |
+//! | `generates_value` | no value is generated or aggregated per receiver of a broadcast, since it would be computed once for all; a block's event merges no matches that its rules count or generate values for, and ids keep their routing |
 //! | `types` | the type of each variable that becomes a column follows from its rule |
 //! | `alike` | rules that feed one event end in the same broadcast, if any; none of their responses must come first, since a later cut could not see that order |
 //!
@@ -59,14 +59,14 @@ pub struct Naming {
 }
 
 /// Introduces an event for the contents of a message or response.
-pub fn naming(p: &Protocol, wanted: &Naming) -> Outcome {
-    named(p, wanted).map_err(|why| why.refuse(NAME))
+pub fn naming(p: &Protocol, step: &Naming) -> Outcome {
+    named(p, step).map_err(|why| why.refuse(NAME))
 }
 
-fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
-    let role = p.roles.iter().position(|r| r.name == wanted.role);
+fn named(p: &Protocol, step: &Naming) -> Result<Rewritten, Violation> {
+    let role = p.roles.iter().position(|r| r.name == step.role);
     let Some(role) = role.map(|i| RoleId(i as u32)) else {
-        return Err(Violation::new("sends", p.place, format!("there is no role `{}`", wanted.role)));
+        return Err(Violation::new("sends", p.place, format!("there is no role `{}`", step.role)));
     };
     let place = p.role(role).place;
     let mut rules = Vec::new();
@@ -78,23 +78,18 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
                 Head::Send { .. } | Head::Reply { .. } | Head::Refuse { .. } | Head::Redirect { .. }
             )
         })
-        .filter(|(_, r)| r.head.relation().is_some_and(|h| p.relation(h).name == wanted.head))
+        .filter(|(_, r)| r.head.relation().is_some_and(|h| p.relation(h).name == step.head))
         .map(|(id, _)| id)
         .collect();
-    if wanted.rules.is_empty() {
+    if step.rules.is_empty() {
         rules.extend(&all);
     }
-    for n in &wanted.rules {
+    for n in &step.rules {
         let Some(id) = all.get(*n) else {
             return Err(Violation::new(
                 "sends",
                 place,
-                format!(
-                    "`{}` sends `{}` by {} rules: there is no `#{n}`",
-                    wanted.role,
-                    wanted.head,
-                    all.len()
-                ),
+                format!("`{}` sends `{}` by {} rules: there is no `#{n}`", step.role, step.head, all.len()),
             )
             .help("rules are counted from 0"));
         };
@@ -106,26 +101,26 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
         return Err(Violation::new(
             "sends",
             place,
-            format!("no rule of `{}` sends `{}`, or answers it", wanted.role, wanted.head),
+            format!("no rule of `{}` sends `{}`, or answers it", step.role, step.head),
         )
         .help("naming introduces an event for the contents of a message or a response"));
     }
-    if !is_name(&wanted.event) {
+    if !is_name(&step.event) {
         return Err(Violation::new(
             "sends",
             place,
-            format!("`{}` is not a valid name for an event", wanted.event),
+            format!("`{}` is not a valid name for an event", step.event),
         ));
     }
-    if !Names::of(p).is_free(&wanted.event) {
-        return Err(Violation::new("sends", place, format!("the name `{}` is taken", wanted.event)));
+    if !Names::of(p).is_free(&step.event) {
+        return Err(Violation::new("sends", place, format!("the name `{}` is taken", step.event)));
     }
     let effects = Effects::of(p);
     // A block that generates values, or is all-or-nothing on an arithmetic error, stays one block behind the event.
     let shares = |id: &RuleId| effects[id.index()].shares.or(effects[id.index()].whole);
     let protocol = match rules.iter().find_map(|id| Some((*id, shares(id)?))) {
         Some((_, group)) if rules.iter().all(|id| shares(id) == Some(group)) => {
-            prefix(p, role, group, &wanted.event)?
+            prefix(p, role, group, &step.event)?
         }
         Some((id, _)) => {
             let message =
@@ -135,7 +130,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
                 .help("name it by itself: `rules = [..]`"));
         }
         None => {
-            let named = rewrite(p, role, &rules, &wanted.event)?;
+            let named = rewrite(p, role, &rules, &step.event)?;
             let answers = || {
                 rules.iter().filter(|id| effects[id.index()].answers.is_some()).map(|id| &p.rules[id.index()])
             };
@@ -164,7 +159,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
     });
     let justification = Justification {
         tables: Vec::new(),
-        title: format!("naming: `{}` of {} is sent from event `{}`", wanted.head, wanted.role, wanted.event),
+        title: format!("naming: `{}` of {} is sent from event `{}`", step.head, step.role, step.event),
         established: established.into(),
         assumptions: Vec::new(),
     };
@@ -174,17 +169,17 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
 /// Gives the prefix of an `on` block an event, which all rules of the block read.
 fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Protocol, Violation> {
     let mut out = p.clone();
-    let mine: Vec<usize> =
+    let selected: Vec<usize> =
         (0..p.rules.len()).filter(|i| p.rules[*i].on.is_some_and(|(g, _)| g == group)).collect();
-    let first = &p.rules[mine[0]];
+    let first = &p.rules[selected[0]];
     let (place, n) = (first.place, first.on.map_or(0, |(_, n)| n));
     let body = first.body[..n].to_vec();
-    let rest = mine.iter().map(|i| &p.rules[*i]);
+    let rest = selected.iter().map(|i| &p.rules[*i]);
     let rest: Vec<&Expr> = rest
         .flat_map(|rule| walk::body_exprs(&rule.body[n..]).into_iter().chain(head_exprs(&rule.head)))
         .collect();
-    let find = |wanted: fn(&Hole) -> bool| {
-        rest.iter().find_map(|expr| match walk::holes(expr).into_iter().find(|hole| wanted(hole))? {
+    let find = |is_match: fn(&Hole) -> bool| {
+        rest.iter().find_map(|expr| match walk::holes(expr).into_iter().find(|hole| is_match(hole))? {
             Hole::Aggregate(aggregate) => Some(aggregate.place),
             _ => Some(expr.place),
         })
@@ -231,29 +226,30 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
             names.push(name);
         }
     }
-    mine.iter().try_for_each(|i| types_follow(p, RuleId(*i as u32), |name| names.contains(&name)))?;
+    selected.iter().try_for_each(|i| types_follow(p, RuleId(*i as u32), |name| names.contains(&name)))?;
     let made = RelId(out.relations.len() as u32);
     out.relations.push(plain(event, Some(role), RelationKind::Event, columns(&names, place), place));
     let args = names.iter().map(|n| Pattern::Var(Var { name: n.to_string(), place })).collect();
     let read =
         Literal::Atom(Atom { rel: made, version: Version::Now, negated: false, args, at: None, place });
-    for i in mine.iter().copied() {
+    for i in selected.iter().copied() {
         let rule = &mut out.rules[i];
         rule.body.splice(..n, [read.clone()]);
         rule.on = Some((group, 1));
     }
     let args = names.iter().map(|n| Expr::variable(n, place)).collect();
     let head = Head::Now { rel: made, args };
-    insert(&mut out, mine[0], Rule { role, head, body, on: None, docs: Vec::new(), place });
-    out.relations[made.index()].declared_by = Some(RuleId(mine[0] as u32));
+    insert(&mut out, selected[0], Rule { role, head, body, on: None, docs: Vec::new(), place });
+    out.relations[made.index()].declared_by = Some(RuleId(selected[0] as u32));
     typed(out, made)
 }
 
 /// Refuses an integer literal with no inferable type: rustc makes it an `i32`, but its column would be a `u64`.
 fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> Result<(), Violation> {
     let types = &anabranch_lang::resolve::typed::typed(p).rules[id.index()];
-    let guessed =
-        |name: &String| is_column(name) && types.get(name).is_some_and(|told| told.known == Known::Guessed);
+    let guessed = |name: &String| {
+        is_column(name) && types.get(name).is_some_and(|inferred| inferred.known == Known::Guessed)
+    };
     let rule = &p.rules[id.index()];
     let used = |e: &Expr| Some((walk::expr_vars(e).into_iter().find(guessed)?, e.place));
     let unused = || types.keys().find(|name| guessed(name)).map(|name| (name.clone(), rule.place));
@@ -290,14 +286,14 @@ fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Violation> {
     loop {
         let last = body.iter().rposition(|l| match l {
             Literal::Atom(a) if statics.contains(&a.rel) && !a.negated && body.len() > 1 => {
-                let mine: BTreeSet<&str> = walk::literal_vars(l).into_iter().collect();
+                let bound_here: BTreeSet<&str> = walk::literal_vars(l).into_iter().collect();
                 let used = |other: &Literal| {
                     let exprs = walk::body_exprs(std::slice::from_ref(other))
                         .into_iter()
                         .flat_map(walk::expr_vars)
                         .collect::<Vec<_>>();
-                    walk::literal_vars(other).iter().any(|v| mine.contains(v))
-                        || exprs.iter().any(|v| mine.contains(v.as_str()))
+                    walk::literal_vars(other).iter().any(|v| bound_here.contains(v))
+                        || exprs.iter().any(|v| bound_here.contains(v.as_str()))
                 };
                 let others = body.iter().filter(|o| !std::ptr::eq(*o, l)).any(used);
                 !others && a.args.iter().all(|p| matches!(p, Pattern::Var(_) | Pattern::Wild(_)))

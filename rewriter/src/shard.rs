@@ -55,14 +55,14 @@ impl Shard {
 }
 
 /// Shards a protocol.
-pub fn shard(p: &Protocol, wanted: &Shard) -> Outcome {
-    sharded(p, wanted).map_err(|against| against.refuse(NAME))
+pub fn shard(p: &Protocol, step: &Shard) -> Outcome {
+    sharded(p, step).map_err(|against| against.refuse(NAME))
 }
 
-fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
+fn sharded(p: &Protocol, step: &Shard) -> Result<Rewritten, Violation> {
     is_whole(p)?;
-    let key = Key::find(p, &wanted.key)?;
-    if let Some(name) = wanted.per_shard.iter().find(|name| requests(p).all(|(_, r)| r.name != **name)) {
+    let key = Key::find(p, &step.key)?;
+    if let Some(name) = step.per_shard.iter().find(|name| requests(p).all(|(_, r)| r.name != **name)) {
         let names = Vec::from_iter(requests(p).map(|(_, r)| &*r.name)).join("`, `");
         return Err(Violation::new(
             "keyed",
@@ -72,7 +72,7 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
         .help(format!("the requests are `{names}`")));
     }
     let (per_shard, keyed): (Vec<_>, Vec<_>) =
-        requests(p).partition(|(_, r)| r.name == MEMBERSHIP || wanted.per_shard.contains(&r.name));
+        requests(p).partition(|(_, r)| r.name == MEMBERSHIP || step.per_shard.contains(&r.name));
     if let Some((_, request)) =
         per_shard.iter().find(|request| request.1.name != MEMBERSHIP && key.columns(p, &[**request]).is_ok())
     {
@@ -83,7 +83,7 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
     let columns = key.columns(p, &keyed)?;
     let keys = if key.is_column() { &columns[..] } else { &[] };
     columns::have_distinct_ids(p, keys)?;
-    columns::create_no_keys(p, keys, &wanted.per_shard)?;
+    columns::create_no_keys(p, keys, &step.per_shard)?;
 
     let mut out = p.clone();
     out.declare_sharded();

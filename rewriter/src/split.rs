@@ -292,7 +292,7 @@ impl Work {
         let named = source.named();
         let carried = source.columns.split_off(named).len();
         let place = crossing.place;
-        let base = match crossing.way {
+        let base = match crossing.kind {
             CrossingKind::Event | CrossingKind::Level => source.name.clone(),
             CrossingKind::Edge(_) | CrossingKind::Join(_) => format!("new_{}", source.name),
         };
@@ -302,7 +302,7 @@ impl Work {
             Literal::Atom(Atom { rel: crossing.rel, version, negated: false, args, at: None, place })
         };
         let var = |v: &String| Pattern::Var(Var { name: v.clone(), place });
-        let (columns, body, head): (Vec<Column>, Vec<Literal>, Vec<String>) = match &crossing.way {
+        let (columns, body, head): (Vec<Column>, Vec<Literal>, Vec<String>) = match &crossing.kind {
             CrossingKind::Event => (
                 source.columns.clone(),
                 vec![atom(
@@ -351,7 +351,7 @@ impl Work {
 
         let mut read = message;
         let mut stored = None;
-        if crossing.way == CrossingKind::Level {
+        if crossing.kind == CrossingKind::Level {
             let mut copy = source.clone();
             copy.kind = match copy.kind {
                 RelationKind::Var(first) => RelationKind::Var(first),
@@ -365,7 +365,7 @@ impl Work {
                 copy.name = self.names.declare(&format!("{}_copy", copy.name));
             }
             stored = Some(copy);
-        } else if crossing.way == CrossingKind::Event && looked_up(s, crossing) {
+        } else if crossing.kind == CrossingKind::Event && looked_up(s, crossing) {
             let mut copy = plain(&source.name, Some(to), RelationKind::Event, columns, place);
             copy.name = if matches!(source.kind, RelationKind::Event) {
                 source.name.clone()
@@ -387,7 +387,7 @@ impl Work {
                 place,
             })];
             // Values that are replaced upstream are replaced here (only if forced: no rewrite accepts that).
-            let head = if crossing.way == CrossingKind::Level && replaces(s, crossing.rel) {
+            let head = if crossing.kind == CrossingKind::Level && replaces(s, crossing.rel) {
                 Head::Next { rel: read, args }
             } else {
                 Head::Now { rel: read, args }
@@ -395,7 +395,7 @@ impl Work {
             self.rule(to, head, body, place);
             self.looked_up.insert((crossing.to, crossing.rel), read);
         }
-        self.instead.insert((crossing.to, crossing.rel, crossing.way.clone()), read);
+        self.instead.insert((crossing.to, crossing.rel, crossing.kind.clone()), read);
         Ok(())
     }
 
@@ -502,7 +502,7 @@ impl Work {
             return *copy;
         }
         let mention = walk::Mention { rel, form, atom, joined: false, place: Place::default() };
-        self.instead[&(side, rel, sides::way(s.p, &mention))]
+        self.instead[&(side, rel, sides::crossing_kind(s.p, &mention))]
     }
 }
 

@@ -61,18 +61,18 @@ impl SplitMessage {
 }
 
 /// Splits a message.
-pub fn split_message(p: &Protocol, wanted: &SplitMessage) -> Outcome {
-    let done = Division::of(p, wanted).and_then(|division| Ok((division.apply(p, wanted)?, division)));
+pub fn split_message(p: &Protocol, step: &SplitMessage) -> Outcome {
+    let done = Division::of(p, step).and_then(|division| Ok((division.apply(p, step)?, division)));
     let (protocol, division) = done.map_err(|why| why.refuse(NAME))?;
     let names = p.relation(division.message).columns.iter().map(|column| Tokens::name(&column.name).0);
     let guard = division.condition(names, true).map_or(String::new(), |guard| spaced(&guard.tokens.0));
     let evidence = Evidence {
         item: Item { rewrite: NAME, name: "guard" },
-        because: format!("every reader of `{}` tests `{guard}` or its opposite", wanted.message),
+        because: format!("every reader of `{}` tests `{guard}` or its opposite", step.message),
         rules: division.moved.into_iter().collect(),
     };
     let title =
-        format!("{NAME}: `{}` to {} is sent as `{}` if `{guard}`", wanted.message, wanted.role, wanted.into);
+        format!("{NAME}: `{}` to {} is sent as `{}` if `{guard}`", step.message, step.role, step.into);
     Ok(Rewritten {
         protocol,
         justification: Justification { title, established: vec![evidence], ..Justification::default() },
@@ -166,21 +166,20 @@ struct Division {
 }
 
 impl Division {
-    fn of(p: &Protocol, wanted: &SplitMessage) -> Result<Division, Violation> {
+    fn of(p: &Protocol, step: &SplitMessage) -> Result<Division, Violation> {
         let is_it = |r: &Relation| {
             r.kind == RelationKind::Message
-                && r.name == wanted.message
-                && r.role.is_some_and(|role| p.role(role).name == wanted.role)
+                && r.name == step.message
+                && r.role.is_some_and(|role| p.role(role).name == step.role)
         };
         let Some(message) = p.relations.iter().position(is_it).map(|index| RelId(index as u32)) else {
-            let text = format!("`{}` receives no message `{}`", wanted.role, wanted.message);
+            let text = format!("`{}` receives no message `{}`", step.role, step.message);
             return Err(Violation::new("cut", p.place, text).help("`role` is the receiver of `message`"));
         };
         let (readers, place) = (readers(p, message)?, p.relation(message).place);
         let is_named = |id: &RuleId| {
             let names = |own: Moved| {
-                wanted
-                    .heads
+                step.heads
                     .iter()
                     .any(|h| h.head == own.head && h.rule.is_none_or(|n| n == own.rule.unwrap_or(0)))
             };
@@ -190,7 +189,7 @@ impl Division {
         let mut guards = readers.iter().flat_map(|(_, guards)| &guards.comparisons);
         match guards.find(|guard| side(&readers, guard).as_ref() == Some(&moved)) {
             Some(guard) => Ok(Division { message, guard: guard.clone(), moved }),
-            None => Err(Violation::new("guard", place, format!("no guard separates the readers of `{}` as `move` does", wanted.message))
+            None => Err(Violation::new("guard", place, format!("no guard separates the readers of `{}` as `move` does", step.message))
                 .help("let the moved rules test a comparison of the message's own columns, without arithmetic or calls, and let all others test the opposite")),
         }
     }
@@ -207,14 +206,14 @@ impl Division {
         closed(&if holds { guard.to_string() } else { format!("!({guard})") })
     }
 
-    fn apply(&self, p: &Protocol, wanted: &SplitMessage) -> Result<Protocol, Violation> {
+    fn apply(&self, p: &Protocol, step: &SplitMessage) -> Result<Protocol, Violation> {
         let (relation, effects) = (p.relation(self.message), Effects::of(p));
-        if !Names::of(p).is_free(&wanted.into) {
-            let text = format!("`{}` is not available as the name of a message", wanted.into);
+        if !Names::of(p).is_free(&step.into) {
+            let text = format!("`{}` is not available as the name of a message", step.into);
             return Err(Violation::new("cut", relation.place, text).help("choose another name for `into`"));
         }
         let (mut out, new) = (p.clone(), RelId(p.relations.len() as u32));
-        out.relations.push(Relation { name: wanted.into.clone(), docs: Vec::new(), ..relation.clone() });
+        out.relations.push(Relation { name: step.into.clone(), docs: Vec::new(), ..relation.clone() });
         for id in &self.moved {
             let rule = &p.rules[id.index()];
             let in_prefix = |(_, prefix): &(_, usize)| {
@@ -269,7 +268,8 @@ impl Division {
         // A column whose value cannot be substituted keeps its placeholder.
         let values = Vec::from_iter(args.iter().zip(&p.relation(self.message).columns).map(value));
         let values = || values.iter().map(|value| value.clone().unwrap_or(Tokens::name(COLUMN).0));
-        let generates = sender.draws.is_some() || sender.numbers.is_some() || !sender.lots.is_empty();
+        let generates =
+            sender.generates_value.is_some() || sender.numbers.is_some() || !sender.choice_types.is_empty();
         let has_placeholder =
             |e: &Expr| rust::words(e.tokens.stream()).iter().any(|word| word.starts_with(COLUMN));
         match [true, false].map(|holds| self.condition(values(), holds)) {
@@ -287,11 +287,11 @@ impl Division {
 
 /// For validation: the result of the step, with both messages travelling under the original's name. Each is dropped at its sender, and
 /// hidden from its readers, unless it satisfies its side of the guard.
-pub(crate) fn rejoined(before: &Protocol, after: &Protocol, wanted: &SplitMessage) -> Option<Protocol> {
-    let division = Division::of(before, wanted).ok()?;
+pub(crate) fn rejoined(before: &Protocol, after: &Protocol, step: &SplitMessage) -> Option<Protocol> {
+    let division = Division::of(before, step).ok()?;
     let find =
         |name: &str| after.relations.iter().position(|r| r.kind == RelationKind::Message && r.name == name);
-    let [old, new] = [find(&wanted.message)?, find(&wanted.into)?].map(|index| RelId(index as u32));
+    let [old, new] = [find(&step.message)?, find(&step.into)?].map(|index| RelId(index as u32));
     let (mut out, mut names, relation) = (after.clone(), Names::of(after), after.relation(old));
     let (receiver, place) = (relation.role?, relation.place);
     let address = Column {

@@ -33,21 +33,21 @@ use crate::analysis::accumulate::keeps_key;
 use crate::analysis::walk::Form;
 use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation, units, walk};
 use crate::cut::Cut;
-use crate::decouple::{Carries, Method, Shown};
+use crate::decouple::{Carries, Established, Method};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId, Version};
 
 /// The rewrite's name in precondition items.
 pub const NAME: &str = "state_machine";
 
-const METHOD: Method = Method { name: NAME, carries: Carries::Units, argue };
+const METHOD: Method = Method { name: NAME, carries: Carries::Units, check_precondition };
 
 /// Splits off a part that sees whole ticks in order.
 pub fn state_machine(p: &Protocol, cut: &Cut) -> Outcome {
     METHOD.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
+fn check_precondition(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Established, Violation> {
     units::levels(s, "move it too, or join it upstream into an event")?;
     let moved: Vec<RuleId> = s.rules_on(Side::Moves).collect();
     for id in &moved {
@@ -55,12 +55,12 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
         units::streams(s, *id, "leave this rule upstream")?;
     }
     let why = sub_ticks(s, &moved)?;
-    let mut shown = Shown { pure: moved.clone(), ..Shown::default() };
-    shown.say("level", "no state crosses the split", &moved);
-    shown.say("sub-ticks", why, &moved);
-    shown.say("kept", "the part has no durable state", &moved);
-    shown.say("ordered", "the part sends no ordered messages", &moved);
-    Ok(shown)
+    let mut established = Established { pure: moved.clone(), ..Established::default() };
+    established.record("level", "no state crosses the split", &moved);
+    established.record("sub-ticks", why, &moved);
+    established.record("kept", "the part has no durable state", &moved);
+    established.record("ordered", "the part sends no ordered messages", &moved);
+    Ok(established)
 }
 
 fn keeps(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
@@ -80,7 +80,7 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Violation>
     let late = s
         .crossings
         .iter()
-        .find(|c| c.to == Side::Moves && !(c.way == CrossingKind::Event && first.contains(&c.rel)));
+        .find(|c| c.to == Side::Moves && !(c.kind == CrossingKind::Event && first.contains(&c.rel)));
     let later = |rel| format!("`{}` may cross the split in a later tick of a macro-step", s.name(rel));
     let own_timer = |m: &walk::Mention<'_>| {
         matches!(s.relation(m.rel).kind, RelationKind::Timer(_)) && s.crossings.iter().all(|c| c.rel != m.rel)
@@ -101,7 +101,7 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Violation>
     let Some(late) = late else {
         return Ok("facts cross the split only in the first tick of a macro-step");
     };
-    let restless = |place, what: &str, help: &str| {
+    let not_quiescent = |place, what: &str, help: &str| {
         Err(Violation::new("sub-ticks", place, "the part's deferred facts would no longer share a tick with the facts that cross the split in the next tick of the same macro-step")
             .here(what)
             .label(s.rule(*deferring).place, "the part defers here")
@@ -113,19 +113,19 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Violation>
         if let Head::Next { rel, .. } = &rule.head
             && s.relation(*rel).is_event()
         {
-            return restless(rule.place, "it defers an event", "let a message to itself carry it");
+            return not_quiescent(rule.place, "it defers an event", "let a message to itself carry it");
         }
         for m in s.reads(*id).iter().filter(|m| s.side(m.rel) == Some(Side::Moves)) {
             match m.form {
                 _ if m.joined || matches!(m.form, Form::Atom { version: Version::New, .. }) => {
-                    return restless(
+                    return not_quiescent(
                         m.place,
                         "it waits for something to become true",
                         "trigger it with a fact that crosses the split",
                     );
                 }
                 Form::Atom { version: Version::Old, .. } => {
-                    return restless(
+                    return not_quiescent(
                         m.place,
                         "it reads the state from the start of the tick",
                         "read the current state",
@@ -138,13 +138,13 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Violation>
             && s.relation(*rel).is_table()
             && !walk::mentions(rule).iter().any(|m| m.drives(s.p))
         {
-            return restless(rule.place, "a table that follows other state", "make it a view");
+            return not_quiescent(rule.place, "a table that follows other state", "make it a view");
         }
         if let Head::Now { rel, .. } = &rule.head
             && s.relation(*rel).kind == RelationKind::View
             && !keeps_key(s.p, *rel)
         {
-            return restless(
+            return not_quiescent(
                 rule.place,
                 "this may temporarily give two rows for a key",
                 "declare the view without a key",

@@ -31,8 +31,9 @@ fn recorded(program: &Protocol, step: Rewrite, outcome: Outcome) -> Outcome {
     outcome.inspect(|_| record(program, [step]))
 }
 
-pub(crate) fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
-    plan::apply(base, plan).inspect(|_| record(base, plan.steps.iter().map(|step| step.rewrite.clone())))
+pub(crate) fn apply(original: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
+    plan::apply(original, plan)
+        .inspect(|_| record(original, plan.steps.iter().map(|step| step.rewrite.clone())))
 }
 
 macro_rules! splits {
@@ -48,8 +49,8 @@ macro_rules! splits {
 }
 splits!(asymmetric echo functional independent monotone state_machine);
 
-pub(crate) fn naming(p: &Protocol, wanted: &Naming) -> Outcome {
-    recorded(p, Rewrite::Naming(wanted.clone()), anabranch_rewriter::naming(p, wanted))
+pub(crate) fn naming(p: &Protocol, step: &Naming) -> Outcome {
+    recorded(p, Rewrite::Naming(step.clone()), anabranch_rewriter::naming(p, step))
 }
 
 pub(crate) fn cohash_by(p: &Protocol, role: RoleId, key: &str) -> Outcome {

@@ -62,14 +62,14 @@ fn check(page: &str) {
             Block::Explained(text) => {
                 let p = program.as_ref().expect("a program stands before");
                 let roles: Vec<_> = (0..p.roles.len()).map(|n| outlook(p, RoleId(n as u32))).collect();
-                let said = table(&p.name, &format!("{}.rs", p.name), &roles);
-                assert_eq!(said, text, "line {line}: this is said:\n{said}");
+                let output = table(&p.name, &format!("{}.rs", p.name), &roles);
+                assert_eq!(output, text, "line {line}: the output is:\n{output}");
             }
-            Block::Plan(text, wanted) => {
+            Block::Plan(text, expected) => {
                 let plan = plan::parse(text).unwrap_or_else(|e| panic!("line {line}: {e}"));
-                let base = program.as_ref().expect("a program stands before");
-                let got = crate::accepted::apply(base, &plan);
-                match (got, wanted) {
+                let original = program.as_ref().expect("a program stands before");
+                let got = crate::accepted::apply(original, &plan);
+                match (got, expected) {
                     (Ok(_), None) => applied += 1,
                     (Err(stuck), Some(item)) => {
                         assert_eq!(

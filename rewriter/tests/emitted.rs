@@ -20,7 +20,7 @@ fn files(dir: &Path, out: &mut Vec<PathBuf>) {
 }
 
 /// Finds the named protocol among the files of a directory.
-fn base(dir: &Path, name: &str) -> anabranch_lang::ir::Protocol {
+fn original(dir: &Path, name: &str) -> anabranch_lang::ir::Protocol {
     let mut all = Vec::new();
     files(dir, &mut all);
     let declaration = format!("protocol {name};");
@@ -52,11 +52,11 @@ fn plans_give_what_is_checked_in() {
         let shown = path.file_name().expect("a file").to_string_lossy();
         let text = fs::read_to_string(path).expect("a plan");
         let plan = plan::parse(&text).unwrap_or_else(|e| panic!("{shown}: {e}"));
-        let base = base(
+        let original = original(
             &dir.with_file_name("src"),
             plan.protocol.as_deref().expect("plans here name their protocol"),
         );
-        let derivation = crate::accepted::apply(&base, &plan).unwrap_or_else(|stuck| {
+        let derivation = crate::accepted::apply(&original, &plan).unwrap_or_else(|stuck| {
             let before = stuck.text.unwrap_or_default();
             panic!(
                 "{shown}: step {}: {}: {}\n{before}",

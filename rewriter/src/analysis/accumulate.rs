@@ -1,7 +1,7 @@
 //! Monotonicity analysis: relations that only grow, and conditions that stay true once they hold.
 
-use super::against::Violation;
 use super::sides::Sides;
+use super::violation::Violation;
 use super::walk::{self, Form};
 use anabranch_lang::ir::{
     AggregateFn, Atom, Expr, Head, Hole, Lattice, Literal, Pattern, Protocol, RelId, RelationKind, Rule,
@@ -31,7 +31,7 @@ pub fn grows(p: &Protocol, table: RelId) -> bool {
 }
 
 /// The monotonicity analysis, with memoized results.
-pub struct Growing<'s, 'p> {
+pub struct Monotonicity<'s, 'p> {
     s: &'s Sides<'p>,
     known: BTreeMap<RelId, Result<Growth, Violation>>,
     /// Deletions that only remove rows which can no longer matter.
@@ -43,10 +43,10 @@ pub struct Growing<'s, 'p> {
     open: BTreeSet<RelId>,
 }
 
-impl<'s, 'p> Growing<'s, 'p> {
+impl<'s, 'p> Monotonicity<'s, 'p> {
     /// Starts an analysis with no results.
-    pub fn new(s: &'s Sides<'p>) -> Growing<'s, 'p> {
-        Growing {
+    pub fn new(s: &'s Sides<'p>) -> Monotonicity<'s, 'p> {
+        Monotonicity {
             s,
             known: BTreeMap::new(),
             harmless: BTreeSet::new(),
@@ -173,18 +173,18 @@ impl<'s, 'p> Growing<'s, 'p> {
         self.holds(self.s.rule(id), body)
     }
 
-    /// Like [`Growing::body`], for the rows of a timer. A reader of the timer counts as reading all of its columns.
+    /// Like [`Monotonicity::body`], for the rows of a timer. A reader of the timer counts as reading all of its columns.
     pub fn rows(&mut self, timer: RelId, rows: &[Literal]) -> Result<(), Violation> {
         let relation = self.s.relation(timer);
         let args = relation.columns.iter().map(|c| Expr::variable(&c.name, relation.place)).collect();
         let Some(id) = walk::readers(self.s.p, timer).first().copied() else { return Ok(()) };
-        let told = Rule {
+        let derived_rule = Rule {
             head: Head::Now { rel: timer, args },
             place: relation.place,
             on: None,
             ..self.s.rule(id).clone()
         };
-        self.holds(&told, rows)
+        self.holds(&derived_rule, rows)
     }
 
     fn holds(&mut self, rule: &Rule, body: &[Literal]) -> Result<(), Violation> {
@@ -460,14 +460,14 @@ fn ceiling(
 /// Whether a variable is only compared for equality with the expression `with`.
 fn equals(pattern: &Pattern, body: &[Literal], with: &str) -> bool {
     let Some(name) = pattern_name(pattern) else {
-        return matches!(pattern, Pattern::Value(e) if squeeze(&e.tokens.0) == with);
+        return matches!(pattern, Pattern::Value(e) if without_spaces(&e.tokens.0) == with);
     };
     let mut compared = false;
     for (e, is_if) in conditions(body) {
         if !walk::expr_vars(e).contains(&name) {
             continue;
         }
-        let text = squeeze(&e.tokens.0);
+        let text = without_spaces(&e.tokens.0);
         if is_if && (text == format!("{name}=={with}") || text == format!("{with}=={name}")) {
             compared = true;
         } else {
@@ -480,6 +480,6 @@ fn equals(pattern: &Pattern, body: &[Literal], with: &str) -> bool {
     compared && bound == 1
 }
 
-fn squeeze(tokens: &proc_macro2::TokenStream) -> String {
+fn without_spaces(tokens: &proc_macro2::TokenStream) -> String {
     tokens.to_string().chars().filter(|c| !c.is_whitespace()).collect()
 }

@@ -15,7 +15,7 @@
 //!
 //! Roles that are already partitioned are not covered, since their partitions are separate nodes.
 
-use super::against::Violation;
+use super::violation::Violation;
 use crate::cohash::{find_keys, uses::Scope, uses::Uses};
 use crate::keys::{Read, Term};
 use crate::routing::{Routings, is_input};
@@ -211,10 +211,10 @@ fn asked(
             Pattern::Var(v) => Some(v.name.clone()),
             _ => None,
         };
-        let mine: BTreeSet<String> = (0..atom.args.len()).filter(fit).filter_map(named).collect();
+        let atom_keys: BTreeSet<String> = (0..atom.args.len()).filter(fit).filter_map(named).collect();
         common = Some(match common {
-            None => mine,
-            Some(before) => before.intersection(&mine).cloned().collect(),
+            None => atom_keys,
+            Some(before) => before.intersection(&atom_keys).cloned().collect(),
         });
     }
     match common {

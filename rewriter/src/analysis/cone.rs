@@ -5,8 +5,8 @@
 //! fires a row exactly when the rewritten protocol does. Each rewrite must check that such a rule reads nothing else of
 //! the cone.
 
-use super::against::Violation;
 use super::sides::{Side, Sides};
+use super::violation::Violation;
 use super::walk::{Form, Mention};
 use anabranch_lang::ir::{Head, Literal, RelId, RelationKind, RuleId};
 use std::collections::BTreeSet;

@@ -1,22 +1,33 @@
-//! Analyses for the echo rewrite: the key of a crossing fact, and the messages that only respond to that fact.
+//! The analyses behind the [echo rewrite](mod@crate::echo), which moves rules to a new part although they join an event
+//! of the remaining part with messages from other nodes.
 //!
-//! A *key column* of the crossing event is a column whose value appears unchanged in every atom and every local head of
-//! the cone's rules. An *echo* is a message that is only triggered by a message with the same key that the cone sends,
-//! or by another echo. So an echo cannot arrive before the fact that caused it has crossed.
+//! Take a coordinator that derives `opened(txn)`, sends `prepare(txn)`, and counts each `vote(txn)` of an open
+//! transaction. If the sending and the counting move, `opened` becomes a message, and may be late. That is harmless, because
+//! no vote for a transaction can exist before the new part has received its `opened`.
+//!
+//! | term | meaning | in the example |
+//! |---|---|---|
+//! | crossing event | the one event that is sent to the new part | `opened` |
+//! | [cone](Cone) | the new part's rules and relations that depend on the crossing event | sending and counting |
+//! | key column | a column of the crossing event whose value is in every atom and local head of the cone's rules | `txn` |
+//! | echo | a message that is sent only in response to a message of the cone, or to another echo, with the same key | `vote` |
+//!
+//! [`key_positions`] follows a key column through the cone, and [`check_echo`] follows a message back to the cone. The other
+//! functions find the cases in which two keys could interact, or a key could have state before its event has crossed.
 
-use super::against::Violation;
 use super::cone::Cone;
 use super::sides::{Sides, local_head};
+use super::violation::Violation;
 use super::walk::{self, Form};
 use anabranch_lang::ir::query::head_exprs;
 use anabranch_lang::ir::{Head, Literal, Pattern, Place, RelId, RelationKind, RuleId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The position of one key column in each relation of the cone, in echoes, and in the messages that the cone sends.
-pub type Places = BTreeMap<RelId, usize>;
+/// For one key column: its index in each relation that the cone's rules read or write locally, echoes included.
+pub type KeyPositions = BTreeMap<RelId, usize>;
 
-/// An atom or head, with the variable in each column that has one.
-struct Seen {
+/// A relation as an atom or a head names it. `args` has the variable in each column, or `None` for any other term.
+struct Occurrence {
     rel: RelId,
     args: Vec<Option<String>>,
     place: Place,
@@ -24,19 +35,28 @@ struct Seen {
 
 /// The rules that must preserve the key: those of the cone, and those that write its relations, which could otherwise
 /// change a key's state before its fact has crossed. `forget` rules are exempt.
-pub fn bound_rules(s: &Sides<'_>, cone: &Cone) -> Vec<RuleId> {
+pub fn key_preserving_rules(s: &Sides<'_>, cone: &Cone) -> Vec<RuleId> {
     let forgets = |id: &RuleId| matches!(s.rule(*id).head, Head::Delete { forget: true, .. });
     let writes = |id: &RuleId| local_head(s.p, s.rule(*id)).is_some_and(|h| cone.relations.contains(&h));
     let inside = |id: &RuleId| cone.rules.contains(id) || cone.timed.contains(id) || writes(id);
     s.rules_on(super::cone::down(s)).filter(|id| inside(id) && !forgets(id)).collect()
 }
 
-/// Follows a column of the crossing event through the cone.
-pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result<Places, Violation> {
-    let rules = bound_rules(s, cone);
-    let mut at = Places::from([(event, column)]);
+/// Finds the position of a column of the crossing event in every relation of the cone. Fails if a rule or timer does not
+/// preserve the column's value.
+///
+/// If a rule has one relation whose position is known, the variable there is the key. The rule's other relations must
+/// have the same variable, which gives their positions.
+pub fn key_positions(
+    s: &Sides<'_>,
+    cone: &Cone,
+    event: RelId,
+    column: usize,
+) -> Result<KeyPositions, Violation> {
+    let rules = key_preserving_rules(s, cone);
+    let mut positions = KeyPositions::from([(event, column)]);
     let name = &s.relation(event).columns[column].name;
-    let lost = |place: Place, what: String| {
+    let key_lost = |place: Place, what: String| {
         Violation::new(
             "key",
             place,
@@ -45,7 +65,7 @@ pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result
         .here(what)
         .help("put the key into every relation that the part keeps or reads")
     };
-    let mut open: BTreeSet<RuleId> = rules.iter().copied().collect();
+    let mut pending: BTreeSet<RuleId> = rules.iter().copied().collect();
     let mut timers: BTreeSet<RelId> = cone
         .relations
         .iter()
@@ -53,72 +73,79 @@ pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result
         .filter(|r| matches!(s.relation(*r).kind, RelationKind::Timer(_)) && *r != event)
         .collect();
     loop {
-        let before = (open.len(), timers.len());
-        for id in open.clone() {
+        let before = (pending.len(), timers.len());
+        for id in pending.clone() {
             let rule = s.rule(id);
-            let seen = seen(s, walk::mentions(rule));
-            let head = written(s, id);
-            let Some(v) = known(&seen, &at).or_else(|| known(head.as_slice(), &at)) else { continue };
-            for one in &seen {
-                settle(&mut at, one.rel, &one.args, &v)
-                    .ok_or_else(|| lost(one.place, format!("`{v}` is not read here")))?;
+            let reads = occurrences(s, walk::mentions(rule));
+            let head = head_occurrence(s, id);
+            let Some(variable) =
+                key_variable(&reads, &positions).or_else(|| key_variable(head.as_slice(), &positions))
+            else {
+                continue;
+            };
+            for occurrence in &reads {
+                record_position(&mut positions, occurrence.rel, &occurrence.args, &variable)
+                    .ok_or_else(|| key_lost(occurrence.place, format!("`{variable}` is not read here")))?;
             }
-            if let Some(one) = &head {
-                settle(&mut at, one.rel, &one.args, &v)
-                    .ok_or_else(|| lost(rule.place, format!("`{v}` is not written here")))?;
+            if let Some(occurrence) = &head {
+                record_position(&mut positions, occurrence.rel, &occurrence.args, &variable)
+                    .ok_or_else(|| key_lost(rule.place, format!("`{variable}` is not written here")))?;
             }
-            open.remove(&id);
+            pending.remove(&id);
         }
         for timer in timers.clone() {
             let relation = s.relation(timer);
-            let mut seen = seen(s, walk::timer_mentions(s.p, timer));
+            let mut reads = occurrences(s, walk::timer_mentions(s.p, timer));
             let columns = relation.columns.iter().map(|c| Some(c.name.clone())).collect();
-            seen.push(Seen { rel: timer, args: columns, place: relation.place });
-            let Some(v) = known(&seen, &at) else { continue };
-            for one in &seen {
-                settle(&mut at, one.rel, &one.args, &v)
-                    .ok_or_else(|| lost(one.place, format!("`{v}` is not among the timer's columns")))?;
+            reads.push(Occurrence { rel: timer, args: columns, place: relation.place });
+            let Some(variable) = key_variable(&reads, &positions) else { continue };
+            for occurrence in &reads {
+                record_position(&mut positions, occurrence.rel, &occurrence.args, &variable).ok_or_else(
+                    || key_lost(occurrence.place, format!("`{variable}` is not among the timer's columns")),
+                )?;
             }
             timers.remove(&timer);
         }
-        if open.is_empty() && timers.is_empty() {
-            // Check all rules again, with the positions that were found later.
-            return again(s, &rules, at, lost);
+        if pending.is_empty() && timers.is_empty() {
+            return check_reads(s, &rules, positions, key_lost);
         }
-        if before == (open.len(), timers.len()) {
-            let place = open.first().map_or_else(
+        if before == (pending.len(), timers.len()) {
+            let place = pending.first().map_or_else(
                 || s.relation(*timers.first().expect("one is open")).place,
                 |id| s.rule(*id).place,
             );
-            return Err(lost(place, "nothing here determines the key".into()));
+            return Err(key_lost(place, "nothing here determines the key".into()));
         }
     }
 }
 
-fn again(
+/// Checks the atoms of all rules once more, against the complete `positions`.
+fn check_reads(
     s: &Sides<'_>,
     rules: &[RuleId],
-    mut at: Places,
-    lost: impl Fn(Place, String) -> Violation,
-) -> Result<Places, Violation> {
+    mut positions: KeyPositions,
+    key_lost: impl Fn(Place, String) -> Violation,
+) -> Result<KeyPositions, Violation> {
     for id in rules {
-        let seen = seen(s, walk::mentions(s.rule(*id)));
-        let head = written(s, *id);
-        let v = known(&seen, &at).or_else(|| known(head.as_slice(), &at)).expect("every rule was settled");
-        for one in &seen {
-            settle(&mut at, one.rel, &one.args, &v)
-                .ok_or_else(|| lost(one.place, format!("`{v}` is not read here")))?;
+        let reads = occurrences(s, walk::mentions(s.rule(*id)));
+        let head = head_occurrence(s, *id);
+        let variable = key_variable(&reads, &positions)
+            .or_else(|| key_variable(head.as_slice(), &positions))
+            .expect("every rule was settled");
+        for occurrence in &reads {
+            record_position(&mut positions, occurrence.rel, &occurrence.args, &variable)
+                .ok_or_else(|| key_lost(occurrence.place, format!("`{variable}` is not read here")))?;
         }
     }
-    Ok(at)
+    Ok(positions)
 }
 
-/// Finds a relation in which facts of two keys could conflict, because its own key does not include the key column.
-pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Violation> {
-    let beside = |(rel, column): &(&RelId, &usize)| {
+/// Finds a relation that has the key column after its `=>`. Facts with two values of the key could conflict there.
+pub fn key_collision(s: &Sides<'_>, event: RelId, positions: &KeyPositions) -> Option<Violation> {
+    let is_outside_key = |(rel, column): &(&RelId, &usize)| {
         **rel != event && s.relation(**rel).key.is_some_and(|key| **column >= key)
     };
-    let (rel, column) = at.iter().find(beside)?;
+    let (rel, column) = positions.iter().find(is_outside_key)?;
     let relation = s.relation(*rel);
     let name = &relation.columns[*column].name;
     let message = format!("`{}` has one row for several values of `{name}`", relation.name);
@@ -132,71 +159,83 @@ pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Violation> {
 }
 
 /// The local head of a rule.
-fn written(s: &Sides<'_>, id: RuleId) -> Option<Seen> {
+fn head_occurrence(s: &Sides<'_>, id: RuleId) -> Option<Occurrence> {
     let rule = s.rule(id);
     let args = match &rule.head {
         Head::Delete { args, .. } => args.iter().map(|e| e.as_ref().and_then(|e| e.var.clone())).collect(),
         head => head_exprs(head).iter().map(|e| e.var.clone()).collect(),
     };
-    local_head(s.p, rule).map(|rel| Seen { rel, args, place: rule.place })
+    local_head(s.p, rule).map(|rel| Occurrence { rel, args, place: rule.place })
 }
 
-fn known(seen: &[Seen], at: &Places) -> Option<String> {
-    seen.iter().find_map(|one| one.args.get(*at.get(&one.rel)?)?.clone())
+/// The variable that holds the key, in the first occurrence that has a variable at a known position.
+fn key_variable(reads: &[Occurrence], positions: &KeyPositions) -> Option<String> {
+    reads.iter().find_map(|occurrence| occurrence.args.get(*positions.get(&occurrence.rel)?)?.clone())
 }
 
-fn settle(at: &mut Places, rel: RelId, args: &[Option<String>], v: &str) -> Option<()> {
-    let is = |i: &usize| args.get(*i).is_some_and(|a| a.as_deref() == Some(v));
-    match at.get(&rel) {
+/// Records the position of `variable` in a relation. Returns `None` if it is absent, or not at the position that is
+/// already known.
+fn record_position(
+    positions: &mut KeyPositions,
+    rel: RelId,
+    args: &[Option<String>],
+    variable: &str,
+) -> Option<()> {
+    let is = |i: &usize| args.get(*i).is_some_and(|a| a.as_deref() == Some(variable));
+    match positions.get(&rel) {
         Some(i) => is(i).then_some(()),
         None => {
             let i = (0..args.len()).find(is)?;
-            at.insert(rel, i);
+            positions.insert(rel, i);
             Some(())
         }
     }
 }
 
-fn seen(s: &Sides<'_>, mentions: Vec<walk::Mention<'_>>) -> Vec<Seen> {
+/// The occurrences for these reads, except those of static relations, which need no key.
+fn occurrences(s: &Sides<'_>, mentions: Vec<walk::Mention<'_>>) -> Vec<Occurrence> {
     let of = |m: &walk::Mention<'_>| -> Vec<Option<String>> {
         let atom = m.atom.map(|a| &a.args[..]).unwrap_or_default();
-        let var = |p: &Pattern| if let Pattern::Var(v) = p { Some(v.name.clone()) } else { None };
+        let var =
+            |p: &Pattern| if let Pattern::Var(variable) = p { Some(variable.name.clone()) } else { None };
         atom.iter().map(var).collect()
     };
     let moving = mentions.into_iter().filter(|m| !s.is_static(m.rel));
-    moving.map(|m| Seen { rel: m.rel, args: of(&m), place: m.place }).collect()
+    moving.map(|m| Occurrence { rel: m.rel, args: of(&m), place: m.place }).collect()
 }
 
 /// The relations of the cone that may have rows for a key before its fact has crossed. Messages do not count: they must be echoes.
 pub fn active_before_crossing(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
     let mut found = BTreeSet::new();
     loop {
-        let waits = |reads: Vec<walk::Mention<'_>>| {
+        // Whether a body can match only after the crossing: it needs an echo, or a row that only exists by then.
+        let needs_crossing = |reads: Vec<walk::Mention<'_>>| {
             reads.iter().filter(|m| matches!(m.form, Form::Atom { negated: false, .. })).any(|m| {
                 cone.relations.contains(&m.rel) && !found.contains(&m.rel)
                     || s.relation(m.rel).kind == RelationKind::Message
             })
         };
-        let stirs = |rel: &&RelId| match s.relation(**rel).kind {
+        let is_active = |rel: &&RelId| match s.relation(**rel).kind {
             _ if found.contains(*rel) || s.side(**rel) != Some(super::cone::down(s)) => false,
             RelationKind::Var(_) => true,
-            RelationKind::Timer(_) => !waits(s.timer_reads(**rel)),
+            RelationKind::Timer(_) => !needs_crossing(s.timer_reads(**rel)),
             _ => walk::writers(s.p, **rel)
                 .into_iter()
-                .any(|id| !matches!(s.rule(id).head, Head::Delete { .. }) && !waits(s.reads(id))),
+                .any(|id| !matches!(s.rule(id).head, Head::Delete { .. }) && !needs_crossing(s.reads(id))),
         };
-        match cone.relations.iter().find(stirs) {
+        match cone.relations.iter().find(is_active) {
             Some(rel) => found.insert(*rel),
             None => return found,
         };
     }
 }
 
-/// A rule that may give the crossing fact's macro-step a second tick. Echoes and timers come after that step.
-pub fn prolongs(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
+/// Finds a rule that may run in the tick of the crossing event and defers a write, which takes a second tick. Rules that
+/// need an echo or a timer do not count, since they run in a later macro-step.
+pub fn second_tick_rule(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
     let mut found = active_before_crossing(s, cone);
     found.insert(event);
-    let rules = bound_rules(s, cone);
+    let rules = key_preserving_rules(s, cone);
     loop {
         let runs = |id: &RuleId| {
             let mut positive =
@@ -218,21 +257,29 @@ pub fn prolongs(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
 }
 
 /// Finds a look-up in these rules. The analysis cannot follow a look-up's key, which is an expression.
-pub fn lookup(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
+pub fn find_lookup(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
     let all = rules.iter().flat_map(|id| walk::mentions(s.rule(*id)));
     all.filter(|m| m.form == Form::Lookup && !s.is_static(m.rel)).map(|m| m.place).next()
 }
 
 /// Checks that a message is an echo. `keys` has the positions of each key column.
-pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Result<(), Violation> {
-    fn go(
+pub fn check_echo(
+    s: &Sides<'_>,
+    cone: &Cone,
+    message: RelId,
+    keys: &[KeyPositions],
+) -> Result<(), Violation> {
+    /// Checks that every rule which sends `message` is in the cone, or is triggered by another echo with the same key.
+    /// `positions` are the key's columns in `message`, and `echo` is the message that the check started from. Messages may
+    /// form a cycle, so those that are being checked are `assumed` to be echoes.
+    fn check_senders(
         s: &Sides<'_>,
         cone: &Cone,
         message: RelId,
-        at: &[usize],
-        keys: &[Places],
-        seen: &mut BTreeSet<(RelId, Vec<usize>)>,
-        top: RelId,
+        positions: &[usize],
+        keys: &[KeyPositions],
+        assumed: &mut BTreeSet<(RelId, Vec<usize>)>,
+        echo: RelId,
     ) -> Result<(), Violation> {
         // No rule sends a call's result or a `gone` notice, so they may arrive without any trigger.
         if s.relation(message).call.is_some() {
@@ -241,7 +288,7 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
                 .here("it is an external input")
                 .help("read it in the part that stays"));
         }
-        if !seen.insert((message, at.to_vec())) {
+        if !assumed.insert((message, positions.to_vec())) {
             return Ok(());
         }
         for id in walk::writers(s.p, message) {
@@ -250,19 +297,23 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
             let mut why = Violation::new(
                 "echo",
                 rule.place,
-                format!("`{}` may arrive before the message that it responds to", s.name(top)),
+                format!("`{}` may arrive before the message that it responds to", s.name(echo)),
             )
             .here("sent without a preceding message with the same key")
             .help("trigger it with a message that the part sends with this key");
-            if message != top {
-                why = why.label(s.relation(top).place, format!("through `{}`", s.name(message)));
+            if message != echo {
+                why = why.label(s.relation(echo).place, format!("through `{}`", s.name(message)));
             }
-            let vars: Option<Vec<&String>> = at.iter().map(|i| args[*i].var.as_ref()).collect();
+            let vars: Option<Vec<&String>> = positions.iter().map(|i| args[*i].var.as_ref()).collect();
             let Some(vars) = vars else { return Err(why) };
             if cone.rules.contains(&id) || cone.timed.contains(&id) {
                 // The part sends the initial message, which must carry the key itself in these columns.
-                let read = self::seen(s, walk::mentions(rule));
-                if keys.iter().zip(&vars).all(|(key, v)| known(&read, key).as_ref() == Some(*v)) {
+                let read = occurrences(s, walk::mentions(rule));
+                if keys
+                    .iter()
+                    .zip(&vars)
+                    .all(|(key, variable)| key_variable(&read, key).as_ref() == Some(*variable))
+                {
                     continue;
                 }
                 return Err(why);
@@ -274,42 +325,46 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
                 .filter(|a| {
                     !a.negated && a.version == Version::Now && s.relation(a.rel).kind == RelationKind::Message
                 });
-            let fits = triggers.any(|t| {
-                let place =
-                    |v: &&String| t.args.iter().position(|p| matches!(p, Pattern::Var(w) if w.name == **v));
+            let is_triggered = triggers.any(|t| {
+                let place = |variable: &&String| {
+                    t.args.iter().position(|p| matches!(p, Pattern::Var(w) if w.name == **variable))
+                };
                 let Some(places) = vars.iter().map(place).collect::<Option<Vec<usize>>>() else {
                     return false;
                 };
                 // Discard the hypotheses of a branch that fails.
-                let mut further = seen.clone();
-                let found = go(s, cone, t.rel, &places, keys, &mut further, top).is_ok();
+                let mut hypotheses = assumed.clone();
+                let found = check_senders(s, cone, t.rel, &places, keys, &mut hypotheses, echo).is_ok();
                 if found {
-                    *seen = further;
+                    *assumed = hypotheses;
                 }
                 found
             });
-            if !fits {
+            if !is_triggered {
                 return Err(why);
             }
         }
         Ok(())
     }
-    let at: Option<Vec<usize>> = keys.iter().map(|k| k.get(&message).copied()).collect();
-    let Some(at) = at else {
+    let positions: Option<Vec<usize>> = keys.iter().map(|k| k.get(&message).copied()).collect();
+    let Some(positions) = positions else {
         let place = s.relation(message).place;
         return Err(Violation::new("echo", place, format!("`{}` does not carry the key", s.name(message)))
             .help("add the key's columns"));
     };
-    go(s, cone, message, &at, keys, &mut BTreeSet::new(), message)
+    check_senders(s, cone, message, &positions, keys, &mut BTreeSet::new(), message)
 }
 
-/// Whether a rule that aggregates groups by the key.
-pub fn groups(s: &Sides<'_>, keys: &[Places], id: RuleId) -> bool {
+/// Whether a rule keeps keys apart: it has no aggregate, or groups by all key columns.
+pub fn groups_by_key(s: &Sides<'_>, keys: &[KeyPositions], id: RuleId) -> bool {
     let rule = s.rule(id);
     if !walk::aggregates(rule) {
         return true;
     }
-    let seen = seen(s, walk::mentions(rule));
+    let reads = occurrences(s, walk::mentions(rule));
     let args = head_exprs(&rule.head);
-    keys.iter().all(|at| known(&seen, at).is_some_and(|v| args.iter().any(|e| e.vars.contains(&v))))
+    keys.iter().all(|positions| {
+        key_variable(&reads, positions)
+            .is_some_and(|variable| args.iter().any(|e| e.vars.contains(&variable)))
+    })
 }

@@ -14,8 +14,8 @@
 //! Not implemented: the exception for a part without tables whose sender keeps each event until it is fully
 //! acknowledged.
 
-use super::against::Violation;
 use super::sides::{Crossing, CrossingKind, Side, Sides};
+use super::violation::Violation;
 use super::walk;
 use anabranch_lang::ir::{
     AggregateFn, Atom, Call, Column, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind,
@@ -67,7 +67,7 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Violation> {
     };
     let mut out = Fate { shared, because, logged: BTreeSet::new(), durable: BTreeSet::new() };
     for (n, crossing) in s.crossings.iter().enumerate() {
-        if crossing.way == CrossingKind::Level {
+        if crossing.kind == CrossingKind::Level {
             match durability(s, crossing.rel) {
                 Durability::Durable => {
                     new_at_once(s, crossing)?;
@@ -126,13 +126,13 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Violation> {
 
 /// All parts of a role that share fate lose their disks together. So if a disk may be lost, this refuses a step that
 /// adds a part to others that already share fate.
-pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Violation> {
+pub fn keeps_durable_state(before: &Protocol, after: &Protocol) -> Result<(), Violation> {
     let all = || before.roles.iter().zip((0..).map(RoleId));
     let shares = |name: &str| after.roles.iter().any(|role| role.name == name && role.shares_fate);
     for (role, id) in all().filter(|(role, _)| !role.shares_fate && shares(&role.name)) {
-        let mut fellows =
+        let mut siblings =
             all().filter(|(other, of)| other.shares_fate && before.family(*of) == before.family(id));
-        if let Some((other, _)) = fellows.find(|(other, _)| role.replaced.or(other.replaced).is_some()) {
+        if let Some((other, _)) = siblings.find(|(other, _)| role.replaced.or(other.replaced).is_some()) {
             let message = format!(
                 "`{}` would share fate with `{}`, and both would lose their disks together",
                 role.name, other.name
@@ -379,7 +379,7 @@ fn runs_ahead(s: &Sides<'_>, crossing: &Crossing, logged: &BTreeSet<usize>) -> O
             .rules
             .iter()
             .flat_map(|id| s.reads(*id))
-            .filter(|_| matches!(other.way, CrossingKind::Join(_)));
+            .filter(|_| matches!(other.kind, CrossingKind::Join(_)));
         other.to == crossing.to && (changed.contains(&other.rel) || joined.any(|m| changed.contains(&m.rel)))
     };
     let sends = logged.iter().map(|n| &s.crossings[*n]).find(is_late);
@@ -449,11 +449,11 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Violation> {
     }
     // A crash drops all messages in flight between nodes that share fate.
     let shares_fate = |role: RoleId| s.p.role(role).shares_fate && s.p.family(role) == s.p.family(s.role);
-    let to_fellow = |id: &RuleId| {
+    let to_sibling = |id: &RuleId| {
         matches!(s.rule(*id).head, Head::Send { rel, .. } if s.relation(rel).role.is_some_and(shares_fate))
             && s.reads(*id).iter().any(|m| relations.contains(&m.rel))
     };
-    if let Some(id) = s.rules_on(crossing.to).find(to_fellow).filter(|_| shares_fate(s.role)) {
+    if let Some(id) = s.rules_on(crossing.to).find(to_sibling).filter(|_| shares_fate(s.role)) {
         let message = format!("`{name}` is sent again after a crash that would have dropped this message");
         return Err(Violation::new("durable", s.rule(id).place, message)
             .here("its receiver shares fate with the sender")

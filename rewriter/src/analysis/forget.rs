@@ -8,10 +8,10 @@
 //!
 //! Not supported: a timer that also reads `r`.
 
-use super::accumulate::{Growing, grows, keeps_key};
-use super::against::Violation;
+use super::accumulate::{Monotonicity, grows, keeps_key};
 use super::rust;
 use super::sides::Sides;
+use super::violation::Violation;
 use super::walk::{self, Form};
 use crate::verdict::Assumption;
 use anabranch_lang::ir::{Atom, Expr, Head, Literal, Pattern, RelId, RelationKind, Rule, RuleId, Version};
@@ -28,7 +28,7 @@ pub struct Spent {
     /// The columns of `by` that hold the key, in the same order.
     pub by_key: Vec<usize>,
     /// Whether the order of a key's rows matters, because only the first row is answered.
-    pub picky: bool,
+    pub is_order_sensitive: bool,
 }
 
 /// All harmless deletions of a cut.
@@ -139,7 +139,7 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
         _ => None,
     });
     let (mut key, mut by_key) = (Vec::new(), Vec::new());
-    let vague = |e: &Expr| {
+    let imprecise = |e: &Expr| {
         Violation::new(
             "forgets",
             e.place,
@@ -151,7 +151,7 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
     };
     for (i, arg) in args.iter().enumerate() {
         let Some(e) = arg else { continue };
-        let Some(name) = &e.var else { return Err(vague(e)) };
+        let Some(name) = &e.var else { return Err(imprecise(e)) };
         match trigger.args.iter().position(|p| var(p) == Some(name)) {
             Some(j) => {
                 key.push(i);
@@ -159,7 +159,7 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
             }
             // Bound by the deleted row itself, so it matches any value.
             None if own.is_some_and(|a| var(&a.args[i]) == Some(name)) => {}
-            None => return Err(vague(e)),
+            None => return Err(imprecise(e)),
         }
     }
     if key.is_empty() {
@@ -182,7 +182,7 @@ fn assume(s: &Sides<'_>, rel: RelId, key: &[usize], because: &str, out: &mut Vec
     let relation = s.relation(rel);
     // No assumption is needed if a key provably has one row ever: in an insert-only table with that key, or because a
     // request determines the row.
-    if !Keys::of(s.p).keyed(rel, key, Span::Life) {
+    if !Keys::of(s.p).keyed(rel, key, Span::Incarnation) {
         let columns = key.iter().map(|i| relation.columns[*i].name.clone()).collect();
         out.push(Assumption::Key {
             relation: relation.name.clone(),
@@ -244,7 +244,7 @@ fn spent(
     let components = anabranch_lang::strata::Dependencies::of(s.p, s.role).strata().components;
     let recursive: Vec<RelId> =
         components.into_iter().filter(|c| c.recursive).flat_map(|c| c.relations).collect();
-    let mut growing = Growing::new(s);
+    let mut growing = Monotonicity::new(s);
     growing.harmless.extend(together);
     while let Some(read) = todo.pop() {
         let counts = walk::writers(s.p, read).iter().any(|writer| walk::aggregates(s.rule(*writer)));
@@ -317,7 +317,7 @@ fn spent(
     if at.get(&by).is_some_and(|places| *places != by_key) {
         return Err(not(trigger.place, format!("`{}` is reached under another key", s.name(by))));
     }
-    Ok((Spent { by, key, by_key, picky: false }, Vec::new(), Vec::new()))
+    Ok((Spent { by, key, by_key, is_order_sensitive: false }, Vec::new(), Vec::new()))
 }
 
 /// The positions in the head at which the key columns of `read` appear unchanged.
@@ -428,7 +428,7 @@ fn answered(
     // The view joins on the key, and is the only reader.
     let (mut assumptions, mut own_key) = (Vec::new(), None);
     let (deleted, by_key) = key_of(s, id, trigger)?;
-    let vague = || not(rule.place, "the deletion does not use the key".into());
+    let imprecise = || not(rule.place, "the deletion does not use the key".into());
     if walk::aggregates(join) {
         return Err(not(join.place, format!("`{}` aggregates what has arrived so far", s.name(view))));
     }
@@ -458,7 +458,7 @@ fn answered(
             continue;
         }
         if !key.iter().zip(&view_key).all(|pair| deleted.iter().zip(&by_key).any(|fixed| fixed == pair)) {
-            return Err(vague());
+            return Err(imprecise());
         }
         own_key = Some(key);
     }
@@ -473,7 +473,7 @@ fn answered(
     }
     // Apart from the tombstone, this is an ordinary join. Its inputs may be deleted with the response, but in no other
     // way.
-    let mut growing = Growing::new(s);
+    let mut growing = Monotonicity::new(s);
     growing.harmless.extend(together);
     let mut halves = join.body.clone();
     halves.retain(|literal| !matches!(literal, Literal::Atom(a) if a.negated));
@@ -508,11 +508,11 @@ fn answered(
         }
     }
     if !view_key.iter().all(|k| by_key.contains(k)) {
-        return Err(vague());
+        return Err(imprecise());
     }
     let done_key = (0..s.relation(done).columns.len()).collect();
     Ok((
-        Spent { by: done, key: own_key.unwrap_or(deleted), by_key: done_key, picky: true },
+        Spent { by: done, key: own_key.unwrap_or(deleted), by_key: done_key, is_order_sensitive: true },
         vec![view],
         assumptions,
     ))

@@ -3,8 +3,8 @@
 //! A map must not generate values. Two equal facts that arrive in one tick of the new part would generate one value,
 //! where the original generated two.
 
-use super::against::Violation;
 use super::sides::Sides;
+use super::violation::Violation;
 use super::walk::{self, Form};
 use anabranch_lang::ir::{Hole, RuleId, Version};
 

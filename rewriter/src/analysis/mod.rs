@@ -11,7 +11,6 @@
 //! - [`fate`]: the consequences of a crash of one part.
 
 pub mod accumulate;
-mod against;
 pub mod apart;
 pub(crate) mod arguments;
 pub mod cone;
@@ -22,9 +21,10 @@ pub mod maps;
 pub(crate) mod rust;
 pub mod sides;
 pub mod units;
+mod violation;
 pub mod walk;
 
-pub use against::Violation;
 pub use cone::Cone;
 pub use fate::Fate;
 pub use sides::{Crossing, CrossingKind, Side, Sides, local_head};
+pub use violation::Violation;

@@ -69,12 +69,12 @@ pub(crate) fn has_bare_number(tokens: &TokenStream) -> bool {
 }
 
 /// Whether the tokens select one field of a tuple that may be constructed in the same expression.
-pub(crate) fn drops_a_part(tokens: &TokenStream) -> bool {
+pub(crate) fn selects_tuple_field(tokens: &TokenStream) -> bool {
     let all = Vec::from_iter(tokens.clone());
     all.iter().enumerate().any(|(at, token)| {
         let is_part =
             is_punct(all.get(at + 1), '.') && matches!(all.get(at + 2), Some(TokenTree::Literal(_)));
-        matches!(token, TokenTree::Group(group) if is_part || drops_a_part(&group.stream()))
+        matches!(token, TokenTree::Group(group) if is_part || selects_tuple_field(&group.stream()))
     })
 }
 

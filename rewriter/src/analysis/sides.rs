@@ -4,7 +4,7 @@
 //! the role does not write (a message, request, timer or `start`) is on the side that reads it, or upstream if both do.
 //! Static relations, which never change, are on both sides.
 
-use super::against::Violation;
+use super::violation::Violation;
 use super::walk::{self, Form, Mention, ids};
 use crate::cut::Cut;
 pub use anabranch_lang::ir::summary::local_head;
@@ -51,7 +51,7 @@ pub struct Crossing {
     /// The relation; for [`CrossingKind::Join`] the first one of the join.
     pub rel: RelId,
     /// How it is read.
-    pub way: CrossingKind,
+    pub kind: CrossingKind,
     /// The side that reads it.
     pub to: Side,
     /// The rules that read it in this way.
@@ -291,10 +291,10 @@ impl<'p> Sides<'p> {
     fn cross(&mut self) {
         let mut found: BTreeMap<(RelId, Side, CrossingKind), Crossing> = BTreeMap::new();
         let mut add =
-            |rel: RelId, to: Side, way: CrossingKind, reader: Result<RuleId, RelId>, place: Place| {
-                let entry = found.entry((rel, to, way.clone())).or_insert_with(|| Crossing {
+            |rel: RelId, to: Side, kind: CrossingKind, reader: Result<RuleId, RelId>, place: Place| {
+                let entry = found.entry((rel, to, kind.clone())).or_insert_with(|| Crossing {
                     rel,
-                    way,
+                    kind,
                     to,
                     rules: BTreeSet::new(),
                     timers: BTreeSet::new(),
@@ -318,12 +318,12 @@ impl<'p> Sides<'p> {
                     continue;
                 }
                 for m in inside.iter().filter(|m| foreign(m.rel)) {
-                    add(m.rel, *side, way(self.p, m), Ok(*id), m.place);
+                    add(m.rel, *side, crossing_kind(self.p, m), Ok(*id), m.place);
                 }
             }
             let in_head = walk::mentions(rule).into_iter().skip(walk::body_mentions(&rule.body).len());
             for m in in_head.filter(|m| foreign(m.rel)) {
-                add(m.rel, *side, way(self.p, &m), Ok(*id), m.place);
+                add(m.rel, *side, crossing_kind(self.p, &m), Ok(*id), m.place);
             }
         }
         for (rel, side) in &self.relations {
@@ -339,7 +339,7 @@ impl<'p> Sides<'p> {
 
 /// The form in which a mention of the other side's relation crosses. Does not cover a `new (..)` that crosses as a
 /// whole.
-pub fn way(p: &Protocol, m: &Mention<'_>) -> CrossingKind {
+pub fn crossing_kind(p: &Protocol, m: &Mention<'_>) -> CrossingKind {
     if p.relation(m.rel).is_event() {
         return CrossingKind::Event;
     }
@@ -382,30 +382,30 @@ fn role_named(p: &Protocol, cut: &Cut) -> Result<RoleId, Violation> {
 
 fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>, Violation> {
     let mut moved = BTreeSet::new();
-    for wanted in &cut.heads {
+    for requested in &cut.heads {
         let named = |rel: RelId| {
             let name = &p.relation(rel).name;
-            *name == wanted.head || name.split('.').next() == Some(&wanted.head)
+            *name == requested.head || name.split('.').next() == Some(&requested.head)
         };
         let all: Vec<RuleId> = ids(p)
             .filter(|id| p.rules[id.index()].role == role)
             .filter(|id| p.rules[id.index()].head.relation().is_some_and(named))
             .collect();
-        let found = match wanted.rule {
+        let found = match requested.rule {
             None => all.clone(),
             Some(n) => all.get(n).copied().into_iter().collect(),
         };
         if found.is_empty() {
-            let message = match wanted.rule {
+            let message = match requested.rule {
                 Some(n) if !all.is_empty() => {
                     format!(
                         "`{}` has {} rules in `{}`, counted from 0, so there is no `#{n}`",
-                        wanted.head,
+                        requested.head,
                         all.len(),
                         cut.role
                     )
                 }
-                _ => format!("no rule of `{}` has the head `{}`", cut.role, wanted.head),
+                _ => format!("no rule of `{}` has the head `{}`", cut.role, requested.head),
             };
             return Err(Violation::new("cut", p.role(role).place, message).help(
                 "a head is a relation of the role, a message that it sends, or a request that it answers",
@@ -485,7 +485,7 @@ fn without_input(p: &Protocol, mut out: BTreeSet<RelId>, some: impl Fn(RelId) ->
     while let Some(rel) = p
         .rules
         .iter()
-        .filter_map(|rule| unprompted(p, rule, &out))
+        .filter_map(|rule| derived_without_input(p, rule, &out))
         .find(|rel| some(*rel) && !out.contains(rel))
     {
         out.insert(rel);
@@ -494,18 +494,18 @@ fn without_input(p: &Protocol, mut out: BTreeSet<RelId>, some: impl Fn(RelId) ->
 }
 
 /// The relation that a rule writes, if the rule has no event and needs only rows of `initial`.
-pub fn unprompted(p: &Protocol, rule: &Rule, initial: &BTreeSet<RelId>) -> Option<RelId> {
+pub fn derived_without_input(p: &Protocol, rule: &Rule, initial: &BTreeSet<RelId>) -> Option<RelId> {
     let Head::Now { rel, .. } = &rule.head else { return None };
     walk::mentions(rule).iter().all(|m| !m.drives(p) && m.may_hold(initial)).then_some(*rel)
 }
 
-/// Relations that may change in a node's first tick without any input: tables with [`unprompted`] rules, and relations
+/// Relations that may change in a node's first tick without any input: tables with [`derived_without_input`] rules, and relations
 /// derived from them without an event.
 pub fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
     let mut out = BTreeSet::new();
     loop {
         let more = p.rules.iter().find_map(|rule| {
-            let rel = unprompted(p, rule, initial).filter(|rel| !out.contains(rel))?;
+            let rel = derived_without_input(p, rule, initial).filter(|rel| !out.contains(rel))?;
             (p.relation(rel).is_table() || walk::mentions(rule).iter().any(|m| out.contains(&m.rel)))
                 .then_some(rel)
         });
@@ -517,7 +517,7 @@ pub fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
 }
 
 /// Whether the inputs of a tick can only add matches of a rule in that tick.
-pub fn only_gains(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool {
+pub fn only_gains_matches(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool {
     let (mut open, mut seen) = (vec![rule], BTreeSet::new());
     while let Some(rule) = open.pop() {
         for m in walk::mentions(rule).iter().filter(|m| !statics.contains(&m.rel)) {

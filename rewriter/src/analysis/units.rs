@@ -1,16 +1,16 @@
 //! Checks shared by the rewrites whose facts cross in units (state machine, asymmetric). Each rewrite supplies its own
 //! advice.
 
-use super::accumulate::Growing;
-use super::against::Violation;
+use super::accumulate::Monotonicity;
 use super::sides::{CrossingKind, Sides, local_head};
+use super::violation::Violation;
 use super::walk;
 use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RoleId, RuleId, Version};
 use std::collections::BTreeSet;
 
 /// Refuses state that crosses, which units do not carry.
 pub fn levels(s: &Sides<'_>, help: &str) -> Result<(), Violation> {
-    match s.crossings.iter().find(|c| c.way == CrossingKind::Level) {
+    match s.crossings.iter().find(|c| c.kind == CrossingKind::Level) {
         None => Ok(()),
         Some(c) => {
             Err(Violation::new("level", c.place, format!("`{}` crosses the split as state", s.name(c.rel)))
@@ -97,7 +97,7 @@ pub fn comes_first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool 
 /// Whether an edge can fire only in the first tick of a macro-step. The relations that it reads must grow only in first
 /// ticks. Deletions do not matter, since they cannot make a monotone condition true.
 pub fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: &[Literal]) -> bool {
-    let mut growing = Growing::new(s);
+    let mut growing = Monotonicity::new(s);
     growing.harmless =
         s.rules.keys().copied().filter(|id| matches!(s.rule(*id).head, Head::Delete { .. })).collect();
     let inside: &[Literal] = match literal {

@@ -71,9 +71,9 @@ impl Carried {
             dependent.iter().try_for_each(|id| stays_local(p, *id))?;
             let mut tables = BTreeSet::new();
             for access in accesses.iter().filter(|access| dependent.contains(&access.rule)) {
-                let is_at_home = |source: &Source| matches!(source, Source::Input(other, _) if !several.contains_key(other));
+                let is_single_key = |source: &Source| matches!(source, Source::Input(other, _) if !several.contains_key(other));
                 if rules.contains(&access.rule)
-                    || !access.sources.as_ref().is_some_and(|all| all.iter().all(is_at_home))
+                    || !access.sources.as_ref().is_some_and(|all| all.iter().all(is_single_key))
                 {
                     tables.extend(flow.tables(access.rel));
                     flow.tables(access.rel).iter().try_for_each(|table| can_move(p, *table, access.place))?;
@@ -252,16 +252,16 @@ fn can_wait(p: &Protocol, input: RelId) -> Result<(), Violation> {
     .help("let another input use the carried tables"))
 }
 
-fn has_type(p: &Protocol, rel: RelId, column: usize, wanted: &Tokens) -> Result<(), Violation> {
+fn has_type(p: &Protocol, rel: RelId, column: usize, expected: &Tokens) -> Result<(), Violation> {
     let (relation, column) = (p.relation(rel), &p.relation(rel).columns[column]);
-    match column.ty == *wanted {
+    match column.ty == *expected {
         true => Ok(()),
         false => Err(Violation::new(
             "two-keys",
             column.place,
             format!(
                 "the key `{}` of `{}` is no `{}`, as other keys are",
-                column.name, relation.name, wanted.0
+                column.name, relation.name, expected.0
             ),
         )
         .help("give all keys of the carried tables one type")),

@@ -70,9 +70,9 @@ pub(crate) fn candidate(p: &Protocol, role: RoleId) -> Option<String> {
 /// Partitions a role by the column `key` of its tables.
 pub fn carry(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Outcome {
     with_all_ghosts(p, role, key, assume).or_else(|refusal| {
-        let shed = ghosts::shed(p, &refusal).ok_or(refusal)?;
-        let mut done = carry(&shed.protocol, role, key, assume)?;
-        done.justification.assumptions.push(shed.said);
+        let without_ghost = ghosts::without_ghost(p, &refusal).ok_or(refusal)?;
+        let mut done = carry(&without_ghost.protocol, role, key, assume)?;
+        done.justification.assumptions.push(without_ghost.assumption);
         Ok(done)
     })
 }
@@ -91,7 +91,7 @@ fn with_all_ghosts(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Out
     }
     let carried = Carried::of(p, role, key).map_err(refuse)?;
     let whole = Uses { assume, ..Uses::of(p, role) };
-    let cutting = cohash::check::owed(&whole)?;
+    let divided_role = cohash::check::key_independent_checks(&whole)?;
     if assume.crashes && !carried.is_durable {
         let message = "a crash of one partition would lose volatile rows that are in flight, and their keys would stay away";
         return Err(refuse(
@@ -104,14 +104,14 @@ fn with_all_ghosts(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Out
     let mut out = p.clone();
     let installed = build::install(&mut out, role, &carried);
     let mut rest = out.clone();
-    carried.rules.iter().for_each(|id| cohash::near::blank(&mut rest.rules[id.index()]));
+    carried.rules.iter().for_each(|id| cohash::nearest_key::blank(&mut rest.rules[id.index()]));
     let by = |rel: RelId, text: &str| Some((rel, Routing::By(over_columns(p.relation(rel), text)?)));
     let name = |rel: RelId, column: usize| &p.relation(rel).columns[column].name;
     let keyed = carried.tables.iter().map(|table| (*table, 0)).chain(carried.waiting.clone());
     let given = Routings(keyed.filter_map(|(rel, column)| by(rel, name(rel, column))).collect());
     let mut uses = Uses { assume, ..Uses::of_part(&rest, role, &Dependencies::of(p)) };
     let (mut routings, mut justification) =
-        cohash::route(&mut uses, &cutting, &Start { given, keys: vec![key.into()] })?;
+        cohash::route(&mut uses, &divided_role, &Start { given, keys: vec![key.into()] })?;
     for visit in &carried.visits {
         let [a, b] = visit.keys.map(|column| name(visit.input, column));
         routings.0.extend(by(visit.input, &format!("{a}.min({b})")));

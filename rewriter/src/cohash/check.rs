@@ -4,7 +4,7 @@ use super::uses::{Scope, Uses};
 use crate::analysis::{Violation, rust};
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, Term, aggregates_of, in_words, needs_request};
-use crate::obligations::{self, Cutting, Node, Run, Ticks};
+use crate::obligations::{self, DividedRole, Node, Run, Ticks};
 use crate::routing::{Routings, is_input, is_written, plain, routable};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_lang::diag::Diagnostic;
@@ -21,29 +21,29 @@ pub(crate) fn item(name: &'static str) -> Item {
     Item { rewrite: "cohash", name }
 }
 
-pub(crate) fn refuse(name: &'static str, place: Place, message: String) -> Refusing {
-    Refusing(Refusal::new(item(name), Diagnostic::error("cohash", place.0, message)))
+pub(crate) fn refuse(name: &'static str, place: Place, message: String) -> RefusalBuilder {
+    RefusalBuilder(Refusal::new(item(name), Diagnostic::error("cohash", place.0, message)))
 }
 
 /// A builder for a refusal.
-pub(crate) struct Refusing(Refusal);
+pub(crate) struct RefusalBuilder(Refusal);
 
-impl Refusing {
-    pub(crate) fn here(mut self, text: impl Into<String>) -> Refusing {
+impl RefusalBuilder {
+    pub(crate) fn here(mut self, text: impl Into<String>) -> RefusalBuilder {
         self.0.diagnostic = self.0.diagnostic.here(text);
         self
     }
-    pub(crate) fn note(mut self, place: Place, text: impl Into<String>) -> Refusing {
+    pub(crate) fn note(mut self, place: Place, text: impl Into<String>) -> RefusalBuilder {
         self.0.diagnostic = self.0.diagnostic.label(place.0, text);
         self
     }
     /// Sets [`Refusal::unrouted`].
-    fn unrouted(self, relation: &Relation) -> Refusing {
-        Refusing(Refusal { unrouted: Some(relation.name.clone()), ..self.0 })
+    fn unrouted(self, relation: &Relation) -> RefusalBuilder {
+        RefusalBuilder(Refusal { unrouted: Some(relation.name.clone()), ..self.0 })
     }
     /// Sets [`Refusal::help_warns`].
-    fn help_warns(self, help_warns: bool) -> Refusing {
-        Refusing(Refusal { help_warns, ..self.0 })
+    fn help_warns(self, help_warns: bool) -> RefusalBuilder {
+        RefusalBuilder(Refusal { help_warns, ..self.0 })
     }
     pub(crate) fn help(mut self, text: impl Into<String>) -> Box<Refusal> {
         self.0.diagnostic = self.0.diagnostic.help(text);
@@ -63,7 +63,7 @@ struct Meeting {
 
 /// The evidence that the check has collected.
 #[derive(Default)]
-struct Grounds {
+struct Findings {
     rules: BTreeMap<&'static str, BTreeSet<RuleId>>,
     reasons: BTreeSet<String>,
     /// Whether one of the reasons is an equation that holds in every row of a relation.
@@ -73,7 +73,7 @@ struct Grounds {
     everywhere: BTreeSet<RelId>,
 }
 
-impl Grounds {
+impl Findings {
     /// Records why two terms are equal.
     fn add_reasons(&mut self, closure: &mut Closure<'_>, a: Term, b: Term) {
         let reasons = closure.because(a, b);
@@ -83,9 +83,10 @@ impl Grounds {
 }
 
 /// Checks the preconditions that do not depend on the key. Returns the role in the form that the obligations use.
-pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
+pub(crate) fn key_independent_checks<'p>(uses: &Uses<'p>) -> Result<DividedRole<'p>, Box<Refusal>> {
     let run = Run { node: Node::Partition, ticks: Ticks::Own };
-    let cutting = Cutting { assume: uses.assume, ..Cutting::running(uses.p, uses.role, |_| run) };
+    let divided_role =
+        DividedRole { assume: uses.assume, ..DividedRole::running(uses.p, uses.role, |_| run) };
     whole(uses)?;
     let role = uses.p.role(uses.role);
     if uses.assume.crashes && role.shares_fate {
@@ -113,23 +114,25 @@ pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
             ));
         }
     }
-    obligations::check(&cutting).map_err(|why: Violation| why.refuse(super::NAME))?;
-    Ok(cutting)
+    obligations::check(&divided_role).map_err(|why: Violation| why.refuse(super::NAME))?;
+    Ok(divided_role)
 }
 
 /// Checks the remaining items, and returns the evidence for all items.
 pub(crate) fn check(
     uses: &mut Uses<'_>,
-    cutting: &Cutting<'_>,
+    divided_role: &DividedRole<'_>,
     routings: &Routings,
 ) -> Result<Justification, Box<Refusal>> {
     let mut justification = meet(uses, routings)?;
     let refuse = |why: Violation| why.refuse(super::NAME);
-    let (owed, assumed) = obligations::answers(cutting, super::NAME).map_err(refuse)?;
-    justification.established.splice(0..0, owed);
+    let (obligations_met, assumed) = obligations::answers(divided_role, super::NAME).map_err(refuse)?;
+    justification.established.splice(0..0, obligations_met);
     justification.assumptions.extend(assumed);
     let role = || uses.p.role(uses.role).name.clone();
-    if uses.assume.clocks && cutting.runs.keys().any(|id| cutting.effects[id.index()].clock.is_some()) {
+    if uses.assume.clocks
+        && divided_role.runs.keys().any(|id| divided_role.effects[id.index()].clock.is_some())
+    {
         justification.assumptions.push(Assumption::Clocks { role: role() });
     }
     if uses.assume.crashes && lost(uses).is_some() {
@@ -146,27 +149,31 @@ pub(super) fn acts_outside(r: &Relation) -> bool {
 /// Checks that joined rows are in the same partition.
 pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justification, Box<Refusal>> {
     whole(uses)?;
-    let mut grounds = rules(uses, routings)?;
-    grounds.assumptions.extend(super::ordered::check(uses, routings)?);
+    let mut findings = rules(uses, routings)?;
+    findings.assumptions.extend(super::ordered::check(uses, routings)?);
     // These rows leave each node directly, so no join with a routed row removes the extra ones.
     let leaves = |r: &&Relation| r.is_alarm() || acts_outside(r);
-    if let Some(told) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(leaves) {
-        return Err(refuse("same", told.place, format!("`{}` may get a row in every partition", told.name))
-            .here("it depends on a negation, and a row of one partition is absent from all others")
-            .help("let its rules read a row with the key, or keep it in a part that is not partitioned"));
+    if let Some(output) = findings.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(leaves) {
+        return Err(refuse(
+            "same",
+            output.place,
+            format!("`{}` may get a row in every partition", output.name),
+        )
+        .here("it depends on a negation, and a row of one partition is absent from all others")
+        .help("let its rules read a row with the key, or keep it in a part that is not partitioned"));
     }
-    Ok(justify(uses, routings, grounds))
+    Ok(justify(uses, routings, findings))
 }
 
-fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusal>> {
+fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Findings, Box<Refusal>> {
     inputs(uses, routings)?;
     present(uses, routings)?;
-    let mut grounds = Grounds { everywhere: uses.everywhere(), ..Grounds::default() };
+    let mut findings = Findings { everywhere: uses.everywhere(), ..Findings::default() };
     for i in 0..uses.scopes.len() {
-        scope(uses, i, routings, &mut grounds)?;
+        scope(uses, i, routings, &mut findings)?;
     }
-    let everywhere = &grounds.everywhere;
-    strays(uses, everywhere)?;
+    let everywhere = &findings.everywhere;
+    stray_rows(uses, everywhere)?;
     for guard in &mut uses.guards {
         // A missing row only removes matches of a positive atom, but may add matches of a negation.
         let adds = |read: &Read| read.mode != Mode::Positive || everywhere.contains(&read.rel);
@@ -187,18 +194,18 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
                 .here("no earlier atom determines which partition runs this")
                 .help(help));
         }
-        agree(uses.p, guard, &reads, routings, &mut Grounds::default()).map_err(|mut refusal| {
+        agree(uses.p, guard, &reads, routings, &mut Findings::default()).map_err(|mut refusal| {
             refusal.diagnostic.help = Some(help.into());
             refusal
         })?;
     }
-    Ok(grounds)
+    Ok(findings)
 }
 
 /// A rule that depends on an absence also fires in partitions that lack its key. There it may join replicated rows that
 /// it never sees together in the original. No client observes that, but it may stop the node by a key violation, a
 /// panic or an endless loop.
-fn strays(uses: &Uses<'_>, everywhere: &BTreeSet<RelId>) -> Result<(), Box<Refusal>> {
+fn stray_rows(uses: &Uses<'_>, everywhere: &BTreeSet<RelId>) -> Result<(), Box<Refusal>> {
     // Replicated relations, and those derived only from them.
     let mut copies: BTreeSet<RelId> = uses.own().filter(|rel| uses.p.relation(*rel).replicated).collect();
     loop {
@@ -232,13 +239,13 @@ pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option
     undivided.roles[role.index()].partitioned = false;
     let mut uses = Uses::of(&undivided, role);
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
-        rules(uses, routings).ok().filter(|grounds| grounds.assumptions.is_empty()).map(drop).ok_or(())
+        rules(uses, routings).ok().filter(|findings| findings.assumptions.is_empty()).map(drop).ok_or(())
     };
     // A `forget` rule may see an event with another key, or miss it.
     if uses.scopes.iter().any(Scope::forgets) {
         return None;
     }
-    owed(&uses).ok()?;
+    key_independent_checks(&uses).ok()?;
     let (proposal, verdict) =
         super::infer::search(&mut uses, &super::Start { given, keys: Vec::new() }, judge);
     verdict.ok().map(|()| proposal.routings)
@@ -374,7 +381,7 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
         let skipped =
             rust::may_panic_itself(e) || crate::analysis::walk::exprs(rule).into_iter().any(branching);
         // `(k, 1 / j).0` counts as equal to `k`, so rules that never divide would rely on it.
-        if always(rule, rel) && !skipped && !rust::drops_a_part(&e.tokens.0) {
+        if always(rule, rel) && !skipped && !rust::selects_tuple_field(&e.tokens.0) {
             return Ok(());
         }
         guarded.get_or_insert(rule.place);
@@ -410,10 +417,13 @@ fn always(rule: &Rule, rel: RelId) -> bool {
 /// of copies, at any time.
 fn only_forgotten(uses: &Uses<'_>, rel: RelId) -> Result<(), Box<Refusal>> {
     let effects = obligations::Effects::of(uses.p);
-    let draws = |scope: &Scope<'_>| scope.rule.is_some_and(|(id, _)| effects[id.index()].is_of_tick(uses.p));
+    let generates_value =
+        |scope: &Scope<'_>| scope.rule.is_some_and(|(id, _)| effects[id.index()].is_of_tick(uses.p));
     for scope in &uses.scopes {
         let read = scope.closure.reads.iter().find(|r| r.rel == rel);
-        if let Some(read) = read.filter(|r| !scope.forgets() || r.mode != Mode::Positive || draws(scope)) {
+        if let Some(read) =
+            read.filter(|r| !scope.forgets() || r.mode != Mode::Positive || generates_value(scope))
+        {
             let name = &uses.p.relation(rel).name;
             return Err(refuse("all", read.place, format!("`{name}` would reach every partition"))
                 .here("each would act on it, at different times")
@@ -444,7 +454,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
         if let (true, Some(read)) = (aggregated, reads) {
             let scope = &mut uses.scopes[i];
             let meeting = at(p, scope, read.rel, &read.columns, read.place, routings);
-            group(scope, &meeting, &mut Grounds::default())?;
+            group(scope, &meeting, &mut Findings::default())?;
         }
     }
     let (need, relation) = (&uses.needs[rel], p.relation(*rel));
@@ -502,15 +512,15 @@ fn scope(
     uses: &mut Uses<'_>,
     i: usize,
     routings: &Routings,
-    grounds: &mut Grounds,
+    findings: &mut Findings,
 ) -> Result<(), Box<Refusal>> {
     let p = uses.p;
     let reads: Vec<Read> = uses.meeting(&uses.scopes[i]).into_iter().cloned().collect();
     let needs: BTreeSet<RelId> = uses.needs.keys().copied().collect();
-    let placed = uses.placed(&uses.scopes[i], &grounds.everywhere);
+    let placed = uses.placed(&uses.scopes[i], &findings.everywhere);
     let scope = &mut uses.scopes[i];
-    let meeting = agree(p, scope, &reads, routings, grounds)?;
-    group(scope, &meeting, grounds)?;
+    let meeting = agree(p, scope, &reads, routings, findings)?;
+    group(scope, &meeting, findings)?;
     let aggregates = scope.rule.iter().flat_map(|(_, rule)| aggregates_of(&rule.head));
     let mut numbers = aggregates.filter(|a| matches!(a.function, AggregateFn::Index | AggregateFn::IndexBy));
     if let Some(numbers) = numbers.next().filter(|_| !placed) {
@@ -522,7 +532,7 @@ fn scope(
     let derived = scope.writes.is_some_and(|rel| !p.relation(rel).is_table()) && !reads.is_empty();
     // A body that holds in too many partitions deletes in too many, unless it deletes by its own key.
     let deletes = scope.deletes() && !reads.is_empty();
-    head(p, scope, &needs, meeting, placed || derived || deletes, routings, grounds)
+    head(p, scope, &needs, meeting, placed || derived || deletes, routings, findings)
 }
 
 /// Checks the item `agree`, and returns the partition in which these reads meet.
@@ -531,7 +541,7 @@ fn agree(
     scope: &mut Scope<'_>,
     reads: &[Read],
     routings: &Routings,
-    grounds: &mut Grounds,
+    findings: &mut Findings,
 ) -> Result<Option<Meeting>, Box<Refusal>> {
     let id = scope.rule.map(|(id, _)| id);
     let mut meeting: Option<Meeting> = None;
@@ -559,14 +569,14 @@ fn agree(
                 if !scope.closure.equal(found.at, first.at) {
                     return Err(apart(p, read, &found, first, routings));
                 }
-                grounds.add_reasons(&mut scope.closure, first.at, found.at);
-                grounds.assumptions.extend(scope.closure.assumed());
+                findings.add_reasons(&mut scope.closure, first.at, found.at);
+                findings.assumptions.extend(scope.closure.assumed());
             }
             // The relation is read alone, and needs no routing.
             (None, _) => {}
         }
         if let Some(id) = id {
-            grounds.rules.entry("agree").or_default().insert(id);
+            findings.rules.entry("agree").or_default().insert(id);
         }
     }
     Ok(meeting)
@@ -659,7 +669,7 @@ fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting, routings: 
 fn group(
     scope: &mut Scope<'_>,
     meeting: &Option<Meeting>,
-    grounds: &mut Grounds,
+    findings: &mut Findings,
 ) -> Result<(), Box<Refusal>> {
     let (Some(group), Some(meeting)) = (scope.closure.group.clone(), meeting) else { return Ok(()) };
     if !scope.closure.determines(&group, meeting.at) {
@@ -673,7 +683,7 @@ fn group(
         .help("if one result per key is enough, add the key to the head; for a response, aggregate into an event that has the request and the key, or only the request to aggregate over all keys"));
     }
     if let Some((id, _)) = scope.rule {
-        grounds.rules.entry("group").or_default().insert(id);
+        findings.rules.entry("group").or_default().insert(id);
     }
     Ok(())
 }
@@ -686,7 +696,7 @@ fn head(
     meeting: Option<Meeting>,
     reads: bool,
     routings: &Routings,
-    grounds: &mut Grounds,
+    findings: &mut Findings,
 ) -> Result<(), Box<Refusal>> {
     let Some(rel) = scope.writes else {
         let leaves = scope.rule.is_some_and(|(_, r)| !matches!(r.head, Head::Nothing));
@@ -774,21 +784,21 @@ fn head(
             .help_warns(help_warns)
             .help(help));
     }
-    grounds.add_reasons(&mut scope.closure, meeting.at, found.at);
+    findings.add_reasons(&mut scope.closure, meeting.at, found.at);
     if let Some((id, _)) = scope.rule {
-        grounds.rules.entry("head").or_default().insert(id);
+        findings.rules.entry("head").or_default().insert(id);
     }
     Ok(())
 }
 
-fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justification {
-    let tables = crate::plan::tables::of_partitions(uses, routings, &grounds.everywhere);
+fn justify(uses: &Uses<'_>, routings: &Routings, mut findings: Findings) -> Justification {
+    let tables = crate::plan::tables::of_partitions(uses, routings, &findings.everywhere);
     let p = uses.p;
     let mut rules =
-        |name| grounds.rules.remove(name).unwrap_or_default().into_iter().collect::<Vec<RuleId>>();
+        |name| findings.rules.remove(name).unwrap_or_default().into_iter().collect::<Vec<RuleId>>();
     let inputs: Vec<String> =
         routings.inputs(p).into_iter().map(|(name, text)| format!("`{name}` {text}")).collect();
-    let reasons: Vec<String> = grounds.reasons.into_iter().collect();
+    let reasons: Vec<String> = findings.reasons.into_iter().collect();
     let because = if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join(", ")) };
     let mut established = vec![
         Evidence {
@@ -826,9 +836,9 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     let role = &p.role(uses.role).name;
     // Use the published name `dependencies` if more than equal columns was needed.
     let columns = |r: &Routing| matches!(r, Routing::By(e) if e.var.is_none() && !e.vars.is_empty() && !needs_request(e));
-    let dependent = routings.0.values().any(columns) || grounds.uses_row_equation;
+    let dependent = routings.0.values().any(columns) || findings.uses_row_equation;
     let name = if dependent { "dependencies" } else { "cohash" };
-    let mut assumptions = grounds.assumptions;
+    let mut assumptions = findings.assumptions;
     for routing in routings.0.values() {
         if let Routing::By(e) = routing {
             let called = rust::functions(e).into_iter().chain(rust::unknown_methods(e));
@@ -846,10 +856,10 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
             );
         }
     }
-    for told in p.relations.iter().filter(|r| r.role == Some(uses.role) && r.is_event() && r.durable) {
-        let told = &told.name;
+    for output in p.relations.iter().filter(|r| r.role == Some(uses.role) && r.is_event() && r.durable) {
+        let output = &output.name;
         assumptions.insert(Assumption::Other(format!(
-            "each partition delivers its own `{told}` events to its local application, unordered relative to other partitions"
+            "each partition delivers its own `{output}` events to its local application, unordered relative to other partitions"
         )));
     }
     Justification {

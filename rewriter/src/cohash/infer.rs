@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 const TRIES: usize = 200;
 
 /// The choices made so far, each as its index and the number of options.
-type Trail = Vec<(usize, usize)>;
+type Choices = Vec<(usize, usize)>;
 
 /// Routings for the relations of a role.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(crate) fn search<E>(
     start: &Start,
     mut judge: impl FnMut(&mut Uses<'_>, &Routings) -> Result<(), E>,
 ) -> (Proposal, Result<(), E>) {
-    let mut trail = Trail::new();
+    let mut trail = Choices::new();
     let mut first = None;
     for _ in 0..TRIES {
         let found = propose(uses, start, &mut trail);
@@ -95,7 +95,7 @@ fn allowed(p: &Protocol, rel: RelId, names: &[String]) -> bool {
 }
 
 /// Builds one proposal. `trail` dictates the choices. Each new choice takes the first option, and is appended to it.
-fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Proposal {
+fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Choices) -> Proposal {
     let mut spread = Spread {
         routings: start.given.clone(),
         typed: Routings::default(),
@@ -179,7 +179,7 @@ struct Spread<'t> {
     constants: bool,
     /// By scope: how many of its relations were routed, and with which settings, when it was last followed.
     seen: Vec<Option<(usize, Settings)>>,
-    trail: &'t mut Trail,
+    trail: &'t mut Choices,
     step: usize,
 }
 
@@ -236,8 +236,8 @@ impl Spread<'_> {
             parts.extend(events.map(|r| (r.rel, r.columns.iter().map(|t| Some(*t)).collect(), false)));
         }
         // The body of a rule with a routed head must be routed too.
-        let wanted = parts.iter().any(|(rel, _, _)| self.routings.0.contains_key(rel));
-        if !wanted {
+        let is_routed = parts.iter().any(|(rel, _, _)| self.routings.0.contains_key(rel));
+        if !is_routed {
             return;
         }
         let closure = &mut uses.scopes[i].closure;

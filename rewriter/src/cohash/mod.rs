@@ -44,15 +44,15 @@ pub(crate) mod check;
 pub(crate) mod ghosts;
 pub(crate) mod infer;
 mod literals;
-pub(crate) mod near;
+pub(crate) mod nearest_key;
 pub(crate) mod ordered;
 pub(crate) mod params;
 pub(crate) mod uses;
 
-pub use near::{Near, near};
+pub use nearest_key::{NearestKey, near};
 
 use crate::analysis::walk;
-use crate::obligations::Cutting;
+use crate::obligations::DividedRole;
 use crate::routing::{Key, Routings, is_input, is_written, over_columns, routable};
 use crate::verdict::{Justification, Outcome, Refusal, Rewritten};
 use anabranch_lang::ir::{Expr, Head, Hole, Protocol, RelId, Relation, RoleId, Routing};
@@ -129,17 +129,17 @@ fn start(p: &Protocol, uses: &Uses<'_>, key: &str) -> Result<Start, Box<Refusal>
 
 fn finish(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome {
     with_all_ghosts(p, uses, start).or_else(|refusal| {
-        let shed = ghosts::shed(p, &refusal).ok_or(refusal)?;
-        let mut uses = Uses { assume: uses.assume, ..Uses::of(&shed.protocol, uses.role) };
-        let mut done = finish(&shed.protocol, &mut uses, start)?;
-        done.justification.assumptions.push(shed.said);
+        let without_ghost = ghosts::without_ghost(p, &refusal).ok_or(refusal)?;
+        let mut uses = Uses { assume: uses.assume, ..Uses::of(&without_ghost.protocol, uses.role) };
+        let mut done = finish(&without_ghost.protocol, &mut uses, start)?;
+        done.justification.assumptions.push(without_ghost.assumption);
         Ok(done)
     })
 }
 
 fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome {
-    let cutting = check::owed(uses)?;
-    let (routings, mut justification) = route(uses, &cutting, start)?;
+    let divided_role = check::key_independent_checks(uses)?;
+    let (routings, mut justification) = route(uses, &divided_role, start)?;
     let shares_fate = check::lost(uses).is_some() && !uses.assume.crashes;
     let mut p = p.clone();
     justification.assumptions.extend(ghosts::unchecked(&mut p, &uses.everywhere()));
@@ -149,12 +149,12 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
 /// Routings that pass the check, as they are written into the result.
 pub(crate) fn route(
     uses: &mut Uses<'_>,
-    cutting: &Cutting<'_>,
+    divided_role: &DividedRole<'_>,
     start: &Start,
 ) -> Result<(Routings, Justification), Box<Refusal>> {
     let (p, mut found) = (uses.p, None);
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
-        found = Some(check::check(uses, cutting, routings)?);
+        found = Some(check::check(uses, divided_role, routings)?);
         Ok(())
     };
     let (Proposal { mut routings, typed }, verdict) = infer::search(uses, start, judge);
@@ -266,18 +266,18 @@ pub(crate) fn needed_assumptions(p: &Protocol, role: RoleId) -> Assume {
         node: crate::obligations::Node::Partition,
         ticks: crate::obligations::Ticks::Own,
     };
-    let mut cutting = Cutting::running(p, role, |_| run);
+    let mut divided_role = DividedRole::running(p, role, |_| run);
     let options = [(false, false), (true, false), (false, true), (true, true)];
     let suffices = |assume: &Assume| {
-        cutting.assume = *assume;
-        crate::obligations::check(&cutting).is_ok()
+        divided_role.assume = *assume;
+        crate::obligations::check(&divided_role).is_ok()
     };
     options.into_iter().map(|(clocks, crashes)| Assume { clocks, crashes }).find(suffices).unwrap_or_default()
 }
 
 fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
     let (p, role) = (uses.p, uses.role);
-    let owed = check::owed(&uses);
+    let key_independent_checks = check::key_independent_checks(&uses);
     let mut names: Vec<String> = Vec::new();
     for rel in uses.own().filter(|r| !uses.same.contains(r) && uses.needs.contains_key(r)) {
         let relation = p.relation(rel);
@@ -299,14 +299,14 @@ fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
         names.extend(finest.map(|c| c.name.clone()));
     }
     let mut out: Vec<Candidate> =
-        names.iter().filter_map(|key| best_candidate(p, &mut uses, &owed, key)).collect();
+        names.iter().filter_map(|key| best_candidate(p, &mut uses, &key_independent_checks, key)).collect();
     // Adding a boolean hardly makes a key finer.
     let fine =
         |c: &&Candidate| c.verdict.is_ok() && !c.key.contains('.') && coarseness(p, c).0 < rank(p, "bool");
     let can: Vec<String> = out.iter().filter(fine).map(|c| c.key.clone()).collect();
     for (i, a) in can.iter().enumerate() {
         for b in &can[i + 1..] {
-            let pair = candidate(p, &mut uses, &owed, &format!("({a}, {b})"));
+            let pair = candidate(p, &mut uses, &key_independent_checks, &format!("({a}, {b})"));
             out.extend(pair.filter(|c| c.verdict.is_ok()));
         }
     }
@@ -348,11 +348,11 @@ pub(crate) fn known(p: &Protocol, role: RoleId, column: &str) -> (usize, usize) 
 fn best_candidate(
     p: &Protocol,
     uses: &mut Uses<'_>,
-    owed: &Result<Cutting<'_>, Box<Refusal>>,
+    key_independent_checks: &Result<DividedRole<'_>, Box<Refusal>>,
     column: &str,
 ) -> Option<Candidate> {
-    let plain = candidate(p, uses, owed, column)?;
-    if owed.is_err() || plain.verdict.is_ok() {
+    let plain = candidate(p, uses, key_independent_checks, column)?;
+    if key_independent_checks.is_err() || plain.verdict.is_ok() {
         return Some(plain);
     }
     let is_computed = |table: &RelId| {
@@ -368,36 +368,38 @@ fn best_candidate(
             })
     };
     let table = uses.own().find(is_computed);
-    let of_table =
-        table.and_then(|table| candidate(p, uses, owed, &format!("{}.{column}", p.relation(table).name)));
+    let of_table = table.and_then(|table| {
+        candidate(p, uses, key_independent_checks, &format!("{}.{column}", p.relation(table).name))
+    });
     Some(of_table.filter(|found| found.verdict.is_ok()).unwrap_or(plain))
 }
 
-/// Checks one key. If `owed` is a refusal, no key can help, and the first proposal only shows how the role would be
+/// Checks one key. If `key_independent_checks` is a refusal, no key can help, and the first proposal only shows how the role would be
 /// routed.
 fn candidate(
     p: &Protocol,
     uses: &mut Uses<'_>,
-    owed: &Result<Cutting<'_>, Box<Refusal>>,
+    key_independent_checks: &Result<DividedRole<'_>, Box<Refusal>>,
     key: &str,
 ) -> Option<Candidate> {
     let start = Start::of(p, uses, &Key::parse(p, uses.role, key))?;
     let mut found = None;
     let (Proposal { routings, .. }, verdict) = infer::search(uses, &start, |uses, routings| {
-        if let Ok(cutting) = owed {
-            found = Some(check::check(uses, cutting, routings)?);
+        if let Ok(divided_role) = key_independent_checks {
+            found = Some(check::check(uses, divided_role, routings)?);
         }
         Ok(())
     });
-    let verdict = match owed {
+    let verdict = match key_independent_checks {
         Ok(_) => verdict.map(|()| found.expect("the verdict was favourable")),
         Err(refusal) => Err(refusal.clone()),
     };
-    if let Some(shed) = verdict.as_ref().err().and_then(|refusal| ghosts::shed(p, refusal)) {
-        let mut uses = Uses { assume: uses.assume, ..Uses::of(&shed.protocol, uses.role) };
-        let owed = check::owed(&uses);
-        let mut found = candidate(&shed.protocol, &mut uses, &owed, key)?;
-        found.verdict.iter_mut().for_each(|why| why.assumptions.push(shed.said.clone()));
+    if let Some(without_ghost) = verdict.as_ref().err().and_then(|refusal| ghosts::without_ghost(p, refusal))
+    {
+        let mut uses = Uses { assume: uses.assume, ..Uses::of(&without_ghost.protocol, uses.role) };
+        let key_independent_checks = check::key_independent_checks(&uses);
+        let mut found = candidate(&without_ghost.protocol, &mut uses, &key_independent_checks, key)?;
+        found.verdict.iter_mut().for_each(|why| why.assumptions.push(without_ghost.assumption.clone()));
         return Some(found);
     }
     Some(Candidate { key: key.to_owned(), also: Vec::new(), routings, verdict })

@@ -37,7 +37,7 @@ pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<Vec<Assu
         .flat_map(|from| streams(p, from).map(move |(.., to)| [from, to]));
     let ends = all.filter(|ends| ends.contains(&uses.role)).flatten();
     let rules: Vec<RuleId> = ends.flat_map(|end| p.rules_of(end).map(|(id, _)| id)).collect();
-    Ok(crate::obligations::prompt(p, &rules))
+    Ok(crate::obligations::timer_assumptions(p, &rules))
 }
 
 fn inputs(p: &Protocol, role: RoleId, ordered: bool) -> impl Iterator<Item = RelId> {
@@ -57,13 +57,13 @@ fn streams(p: &Protocol, role: RoleId) -> impl Iterator<Item = (&Rule, RelId, Ro
 }
 
 /// A relation that reveals a role's tick externally without waiting, even if the role is `held`.
-fn unheld(p: &Protocol, role: RoleId) -> Option<&Relation> {
+fn unheld_output(p: &Protocol, role: RoleId) -> Option<&Relation> {
     p.relations.iter().find(|r| r.role == Some(role) && acts_outside(r))
 }
 
 /// Whether a role's ticks stay invisible until their units are taken.
 fn waits(p: &Protocol, role: RoleId) -> bool {
-    p.role(role).held && unheld(p, role).is_none()
+    p.role(role).held && unheld_output(p, role).is_none()
 }
 
 /// Whether a role's macro-step can be regarded as happening when its unit is taken: the role [`waits`], and the step
@@ -90,7 +90,7 @@ fn beside(p: &Protocol, role: RoleId, sender: RoleId) -> Option<&Relation> {
 }
 
 /// The rules of a role that its incoming streams trigger.
-fn set_off(p: &Protocol, role: RoleId) -> impl Iterator<Item = RuleId> {
+fn triggered_by_streams(p: &Protocol, role: RoleId) -> impl Iterator<Item = RuleId> {
     let own: Vec<RuleId> = p.rules_of(role).map(|(id, _)| id).collect();
     walk::triggered_by(p, &own, inputs(p, role, true).collect()).into_iter()
 }
@@ -99,7 +99,9 @@ fn set_off(p: &Protocol, role: RoleId) -> impl Iterator<Item = RuleId> {
 /// partition.
 fn lasting(p: &Protocol, role: RoleId) -> Option<&Rule> {
     let lasts = |rel: RelId| p.relation(rel).durable || p.relation(rel).delivery.logged;
-    set_off(p, role).map(|id| &p.rules[id.index()]).find(|rule| rule.head.relation().is_some_and(lasts))
+    triggered_by_streams(p, role)
+        .map(|id| &p.rules[id.index()])
+        .find(|rule| rule.head.relation().is_some_and(lasts))
 }
 
 fn taken(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
@@ -175,7 +177,7 @@ fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
             }
             _ => continue,
         };
-        let (place, sees) = match unheld(p, uses.role).filter(|_| p.role(uses.role).held) {
+        let (place, sees) = match unheld_output(p, uses.role).filter(|_| p.role(uses.role).held) {
             Some(shows) => {
                 (shows.place, format!("`{}` is not held, and reveals which tick came first", shows.name))
             }
@@ -326,11 +328,11 @@ fn alike(p: &Protocol, role: RoleId, rule: &Rule, routings: &Routings) -> bool {
     reads.retain(|r| r.mode == Mode::Positive && !uses.same.contains(&r.rel) && !everywhere.contains(&r.rel));
     let own = |rel: RelId| p.relation(rel).role == Some(role);
     // All atoms of the rule are in one partition, so one matching routing suffices.
-    let told = reads
+    let is_revealed = reads
         .iter()
         .filter(|r| own(r.rel))
         .any(|r| term(&mut closure, r.rel, &r.columns).is_some_and(|read| closure.equal(read, sent)));
-    if told {
+    if is_revealed {
         return true;
     }
     // An event without a routing is in the partition in which its rules derive it.

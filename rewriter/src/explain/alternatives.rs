@@ -25,7 +25,7 @@ pub struct Alternative {
 /// The alternatives for these roles. `shard` is offered only if one of them cannot be partitioned.
 pub fn alternatives(p: &Protocol, roles: &[Outlook]) -> Vec<Alternative> {
     let is_stuck = |role: &Outlook| {
-        !role.partitioned && !role.ways.iter().any(|way| way.partitions() && way.verdict.is_ok())
+        !role.partitioned && !role.options.iter().any(|option| option.partitions() && option.verdict.is_ok())
     };
     let ids = (0..)
         .map(RoleId)

@@ -18,11 +18,11 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
     let mut reasons: Vec<String> = Vec::new();
     for role in roles {
         let first = reasons.len() + 1;
-        let told = grouped(role, told(role));
-        reasons.extend(told.iter().map(|group| reason(file, role, group)));
+        let reported = grouped(role, worth_reporting(role));
+        reasons.extend(reported.iter().map(|group| reason(file, role, group)));
         // Obstacles to all partitioning come first. The later ones concern alternatives.
-        let whole = told.iter().filter(|group| group[0].whole).count();
-        let why = match (whole, told.len() - whole) {
+        let whole = reported.iter().filter(|group| group[0].whole).count();
+        let why = match (whole, reported.len() - whole) {
             (0, 0) => String::new(),
             (0, _) | (1, 0) => format!("see {first}"),
             (_, 0) => format!("see {first} to {}", reasons.len()),
@@ -32,11 +32,11 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         let mut name = role.role.clone();
         let mut row = |what: String, moves: String| rows.push([std::mem::take(&mut name), what, moves]);
         let can: Vec<&RewriteOption> =
-            role.ways.iter().filter(|way| way.verdict.is_ok() && way.relieves()).collect();
-        let key = can.iter().find(|way| way.partitions());
+            role.options.iter().filter(|option| option.verdict.is_ok() && option.relieves()).collect();
+        let key = can.iter().find(|option| option.partitions());
         match (key, &role.nearly) {
-            (Some(way), nearly) => {
-                row(what(way), gain(way));
+            (Some(option), nearly) => {
+                row(what(option), gain(option));
                 if role.share_fate {
                     row(
                         String::new(),
@@ -64,25 +64,26 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
             },
         }
         // A stream of ticks would confine a part to one node.
-        let split = |way: &&&RewriteOption| {
-            !way.partitions()
-                && (key.is_none() || !matches!(way.rewrite, Rewrite::Split(Decoupling::StateMachine, _)))
+        let split = |option: &&&RewriteOption| {
+            !option.partitions()
+                && (key.is_none() || !matches!(option.rewrite, Rewrite::Split(Decoupling::StateMachine, _)))
         };
         let mut seen = BTreeSet::new();
-        let splits = can.iter().filter(split).filter(|way| seen.insert(what(way)));
-        for way in splits.take(SPLITS) {
-            row(what(way), gain(way));
-            for (half, key) in role.then.get(&way.title).into_iter().flatten() {
+        let splits = can.iter().filter(split).filter(|option| seen.insert(what(option)));
+        for option in splits.take(SPLITS) {
+            row(what(option), gain(option));
+            for (half, key) in role.then.get(&option.title).into_iter().flatten() {
                 row(format!("  then partition {half} by `{key}`"), String::new());
             }
         }
-        if can.is_empty() && role.nearly.is_none() && role.ways.iter().any(|way| way.verdict.is_ok()) {
+        if can.is_empty() && role.nearly.is_none() && role.options.iter().any(|option| option.verdict.is_ok())
+        {
             row(
                 "splits that gain nothing".into(),
                 "the role's cost per request would not fall; see the details".into(),
             );
         }
-        if role.ways.iter().filter(|way| !way.partitions()).count() == CUTS_EXAMINED {
+        if role.options.iter().filter(|option| !option.partitions()).count() == CUTS_EXAMINED {
             row("incomplete".into(), format!("only the {CUTS_EXAMINED} most promising splits were examined"));
         }
     }
@@ -104,28 +105,28 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
 
 /// The obstacles worth reporting: those that prevent partitioning. If no rewrite helps and no key is worth mentioning,
 /// also the obstacle that prevents the most splits.
-fn told(role: &Outlook) -> Vec<&Obstacle> {
+fn worth_reporting(role: &Outlook) -> Vec<&Obstacle> {
     if role.partitioned {
         return Vec::new();
     }
-    let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).collect();
+    let mut reported: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).collect();
     // Shared state suggests a sequencer, so explain why that does not help either.
-    let shares = told.iter().any(|o| o.refusal.item.name == "needs");
+    let shares = reported.iter().any(|o| o.refusal.item.name == "needs");
     let sequenced =
         |o: &&Obstacle| !o.whole && role.tried.as_ref().is_some_and(|key| o.sequenced_keys.contains(key));
-    told.extend(
+    reported.extend(
         role.obstacles
             .iter()
             .find(sequenced)
             .filter(|o| (shares || o.refusal.item.rewrite == "sealing") && role.nearly.is_none()),
     );
     let carried = |o: &&Obstacle| !o.whole && o.refusal.item.rewrite == carry::NAME;
-    told.extend(role.obstacles.iter().find(carried).filter(|_| !told.is_empty()));
-    let idle = !role.ways.iter().any(|way| way.verdict.is_ok() && way.relieves());
-    if idle && role.nearly.is_none() && role.tried.is_none() && told.iter().all(|o| o.splits.is_empty()) {
-        told.extend(role.obstacles.iter().find(|o| !o.whole && !o.splits.is_empty()));
+    reported.extend(role.obstacles.iter().find(carried).filter(|_| !reported.is_empty()));
+    let idle = !role.options.iter().any(|option| option.verdict.is_ok() && option.relieves());
+    if idle && role.nearly.is_none() && role.tried.is_none() && reported.iter().all(|o| o.splits.is_empty()) {
+        reported.extend(role.obstacles.iter().find(|o| !o.whole && !o.splits.is_empty()));
     }
-    told
+    reported
 }
 
 /// Obstacles that prevent the same rewrites and have the same remedy form one entry.
@@ -141,22 +142,22 @@ fn grouped<'a>(role: &Outlook, obstacles: Vec<&'a Obstacle>) -> Vec<Vec<&'a Obst
     groups
 }
 
-fn what(way: &RewriteOption) -> String {
-    match &way.rewrite {
+fn what(option: &RewriteOption) -> String {
+    match &option.rewrite {
         Rewrite::Cohash { key, .. } => format!("partition by `{key}`"),
         Rewrite::Carry { key, .. } => format!("partition by `{key}`, with `carry`"),
         Rewrite::Partial { key, .. } => format!("partition by `{key}`, with a sequencer"),
         Rewrite::Split(_, cut) => format!("split off {}", HeadList::of(cut)),
         Rewrite::Naming(_) | Rewrite::Hoist(_) | Rewrite::SplitMessage(_) | Rewrite::Shard(_) => {
-            way.title.clone()
+            option.title.clone()
         }
     }
 }
 
-fn gain(way: &RewriteOption) -> String {
-    let unasked = way.verdict.as_ref().is_ok_and(auto::accepts);
-    let trust = if unasked { "" } else { "; only under the assumptions in the details" };
-    way.gain.map_or(String::new(), |gain| format!("{gain}{trust}"))
+fn gain(option: &RewriteOption) -> String {
+    let needs_no_grant = option.verdict.as_ref().is_ok_and(auto::accepts);
+    let trust = if needs_no_grant { "" } else { "; only under the assumptions in the details" };
+    option.gain.map_or(String::new(), |gain| format!("{gain}{trust}"))
 }
 
 fn place(file: &str, o: &Obstacle) -> String {

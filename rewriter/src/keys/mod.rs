@@ -293,8 +293,8 @@ impl<'p> Closure<'p> {
             self.merge(row, some, &format!("the key of `{}`", relation.name));
             if kept(self.p, atom.rel) {
                 for (i, value) in values.iter().enumerate() {
-                    let for_ever = self.kept(atom.rel, i, &read.columns[..k]);
-                    self.merge(*value, for_ever, &format!("the key of `{}`", relation.name));
+                    let permanent = self.kept(atom.rel, i, &read.columns[..k]);
+                    self.merge(*value, permanent, &format!("the key of `{}`", relation.name));
                 }
             }
         }

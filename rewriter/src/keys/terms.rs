@@ -97,7 +97,7 @@ fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
 
 /// Whether only literals without a suffix give an expression its type.
 pub(crate) fn is_untyped(e: &syn::Expr) -> bool {
-    let ends_so =
+    let ends_untyped =
         |block: &syn::Block| matches!(block.stmts.last(), Some(syn::Stmt::Expr(e, None)) if is_untyped(e));
     match bare(e).0 {
         syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(n), .. }) => n.suffix().is_empty(),
@@ -105,8 +105,10 @@ pub(crate) fn is_untyped(e: &syn::Expr) -> bool {
         syn::Expr::Binary(b) => {
             is_untyped(&b.left) && (is_untyped(&b.right) || matches!(b.op, syn::BinOp::Shr(_)))
         }
-        syn::Expr::Block(b) => ends_so(&b.block),
-        syn::Expr::If(i) => ends_so(&i.then_branch) && i.else_branch.iter().all(|other| is_untyped(&other.1)),
+        syn::Expr::Block(b) => ends_untyped(&b.block),
+        syn::Expr::If(i) => {
+            ends_untyped(&i.then_branch) && i.else_branch.iter().all(|other| is_untyped(&other.1))
+        }
         syn::Expr::Match(m) => m.arms.iter().all(|arm| is_untyped(&arm.body)),
         syn::Expr::Index(i) => {
             matches!(bare(&i.expr).0, syn::Expr::Array(all) if all.elems.iter().all(is_untyped))

@@ -17,7 +17,7 @@
 //! `Req`, and a client that retries its request comes back.
 
 use super::effects::all_or_nothing;
-use super::{Cutting, Node, Run, Ticks};
+use super::{DividedRole, Node, Run, Ticks};
 use crate::analysis::{Violation, walk};
 use crate::routing::is_input;
 use crate::verdict::Assumption;
@@ -32,16 +32,16 @@ use anabranch_lang::resolve::types::is_builtin;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Violation> {
+pub(super) fn check(c: &DividedRole<'_>) -> Result<Vec<Assumption>, Violation> {
     let p = c.p;
     let mut out = Vec::new();
     let answering = |id: &RuleId| c.effects[id.index()].answers;
     // A partition may take its slice of a unit after another partition has taken a later unit.
     let streamed = p.relations.iter().any(|r| r.role == Some(c.role) && r.delivery.ordered);
     // Late rules come first, so that a refusal points at them.
-    let mut mine: Vec<(RuleId, Run)> = c.runs.iter().map(|(id, run)| (*id, *run)).collect();
-    mine.sort_by_key(|(id, run)| (run.ticks == Ticks::Own, run.node != Node::Moves, *id));
-    for (id, run) in mine {
+    let mut rules: Vec<(RuleId, Run)> = c.runs.iter().map(|(id, run)| (*id, *run)).collect();
+    rules.sort_by_key(|(id, run)| (run.ticks == Ticks::Own, run.node != Node::Moves, *id));
+    for (id, run) in rules {
         let Some(request) = answering(&id) else { continue };
         let rule = &p.rules[id.index()];
         let name = &p.relation(request).name;
@@ -52,7 +52,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Violation> {
                 Some(there) => ordered(c, (id, run), (other, *there)),
                 None => run.ticks == Ticks::Own && !(run.node == Node::Partition && streamed),
             };
-            if keeps || equal(p, rule, rival) || turns_away(p, rule) || turns_away(p, rival) {
+            if keeps || equal(p, rule, rival) || rejects_on_arrival(p, rule) || rejects_on_arrival(p, rival) {
                 continue;
             }
             if at_once(p, rule, rival) {
@@ -104,7 +104,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Violation> {
         let text = anabranch_lang::print::rule_text(p, rule);
         out.push(Assumption::Answers { rule: text });
     }
-    let elsewhere = |id: &RuleId| answering(id).is_some() && !at_home(c, &p.rules[id.index()]);
+    let elsewhere = |id: &RuleId| answering(id).is_some() && !runs_where_received(c, &p.rules[id.index()]);
     if c.runs.keys().any(|id| elsewhere(id) && is_local(c, *id)) {
         out.push(Assumption::Other("functions called by rules do not construct a `Req`".into()));
         let asked = p
@@ -129,7 +129,7 @@ pub(crate) fn commute(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
 
 /// Whether a rule redirects a request on arrival, and no rule then keeps or sends its `Req`. Without `resend` that `Req` arrives only
 /// once, so it gets no response in any other tick.
-fn turns_away(p: &Protocol, rule: &Rule) -> bool {
+fn rejects_on_arrival(p: &Protocol, rule: &Rule) -> bool {
     let Head::Redirect { rel: request, req, .. } = &rule.head else { return false };
     let arrivals = |rule: &'_ Rule| -> Vec<Atom> {
         let atoms = walk::mentions(rule).into_iter().filter(|m| m.rel == *request && m.drives(p));
@@ -162,16 +162,17 @@ fn turns_away(p: &Protocol, rule: &Rule) -> bool {
 }
 
 /// Whether the responses of two rules to one request leave in the same order as in the original.
-fn ordered(c: &Cutting<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) -> bool {
+fn ordered(c: &DividedRole<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) -> bool {
     let kept = matches!(a.ticks, Ticks::Own | Ticks::Units | Ticks::Sealed);
-    let there =
-        |id: RuleId| a.node != Node::Partition || at_home(c, &c.p.rules[id.index()]) || is_local(c, id);
+    let there = |id: RuleId| {
+        a.node != Node::Partition || runs_where_received(c, &c.p.rules[id.index()]) || is_local(c, id)
+    };
     a == b && kept && there(one) && there(other)
 }
 
 /// Whether this rule only responds to requests that its own partition received: no `Req` that is carried in an input
 /// can reach it, through any functions, tuples or lists.
-fn is_local(c: &Cutting<'_>, id: RuleId) -> bool {
+fn is_local(c: &DividedRole<'_>, id: RuleId) -> bool {
     let (p, rule) = (c.p, &c.p.rules[id.index()]);
     if c.runs.values().any(|run| *run != Run { node: Node::Partition, ticks: Ticks::Own }) {
         return false;
@@ -267,7 +268,7 @@ fn holds(p: &Protocol, ty: TokenStream) -> Holds {
 /// Whether a rule gets its `Req` from the node that received the request. Derived facts stay in their partition, so all
 /// such responses to one request come from one partition. A request that travels in messages may be answered from
 /// several.
-fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
+fn runs_where_received(c: &DividedRole<'_>, rule: &Rule) -> bool {
     fn body(p: &Protocol, body: &[Literal], var: &str, request: RelId, seen: &mut Seen) -> bool {
         let atoms = anabranch_lang::ir::query::atoms(body);
         atoms.into_iter().filter(|(a, _)| !a.negated).any(|(a, _)| {
@@ -322,25 +323,26 @@ fn answer(rule: &Rule) -> Option<(&Expr, Vec<&Expr>)> {
 /// Whether two rules give the same response, whatever they read. Two redirections never count as equal, since the
 /// client follows the second one too.
 fn alike(a: &Rule, b: &Rule) -> bool {
-    let says = |r: &Rule| -> Option<Vec<String>> {
+    let constant_response = |r: &Rule| -> Option<Vec<String>> {
         // Two nodes may respond.
         let of_node = |e: &Expr| {
             let words = crate::analysis::rust::words(e.tokens.stream());
             ["me", "partition", "r#me", "r#partition"].iter().any(|word| words.contains(*word))
         };
         let constant = |e: &&Expr| e.vars.is_empty() && e.holes.is_empty() && !of_node(e);
-        let (_, said) = answer(r)?;
-        said.iter().all(constant).then(|| said.iter().map(|e| e.tokens.0.to_string()).collect())
+        let (_, columns) = answer(r)?;
+        columns.iter().all(constant).then(|| columns.iter().map(|e| e.tokens.0.to_string()).collect())
     };
     std::mem::discriminant(&a.head) == std::mem::discriminant(&b.head)
         && !matches!(a.head, Head::Redirect { .. })
-        && says(a).is_some_and(|x| says(b) == Some(x))
+        && constant_response(a).is_some_and(|x| constant_response(b) == Some(x))
 }
 
 /// Whether a request determines a rule's response, whenever the rule fires.
 fn determined(p: &Protocol, rule: &Rule) -> bool {
-    let said = head_exprs(&rule.head).len();
-    !matches!(rule.head, Head::Redirect { .. }) && Keys::of(p).rule(rule).head(&[0], Span::Ever).len() == said
+    let columns = head_exprs(&rule.head).len();
+    !matches!(rule.head, Head::Redirect { .. })
+        && Keys::of(p).rule(rule).head(&[0], Span::Ever).len() == columns
 }
 
 /// Whether the response comes from a state machine, which keeps a record of its responses.
@@ -361,11 +363,11 @@ fn follows(p: &Protocol, rule: &Rule) -> bool {
         let statics = crate::analysis::sides::statics(p);
         let found: Vec<_> = walk::mentions(rule).into_iter().filter(|m| !statics.contains(&m.rel)).collect();
         let [read] = &found[..] else { return false };
-        let draws = walk::exprs(rule).into_iter().any(|e| !walk::holes(e).is_empty());
+        let generates_value = walk::exprs(rule).into_iter().any(|e| !walk::holes(e).is_empty());
         let positive = matches!(read.form, walk::Form::Atom { version: Version::Now, negated: false, .. });
         let holds = |arg: &Pattern| matches!(arg, Pattern::Var(v) if Some(&v.name) == req.var.as_ref());
         let column = read.atom.and_then(|atom| atom.args.iter().position(holds));
-        let (Some(column), false, true) = (column, draws, positive) else { return false };
+        let (Some(column), false, true) = (column, generates_value, positive) else { return false };
         if read.rel == request {
             return column == 0;
         }
@@ -393,14 +395,14 @@ enum Tick {
 
 /// That tick, and the number of message hops between it and the responses. Of two responses at the same distance,
 /// neither causes the other, so they may arrive in any order.
-type Stems = (Tick, usize);
+type Ancestor = (Tick, usize);
 
 fn at_once(p: &Protocol, a: &Rule, b: &Rule) -> bool {
     stems(p, a).is_some_and(|(tick, _)| stems(p, b).is_some_and(|(other, _)| other == tick))
 }
 
 /// The tick that causes a rule's responses, and whether a deletion identifies it only indirectly.
-fn stems(p: &Protocol, rule: &Rule) -> Option<(Stems, bool)> {
+fn stems(p: &Protocol, rule: &Rule) -> Option<(Ancestor, bool)> {
     let (req, _) = answer(rule)?;
     let request = rule.head.relation()?;
     let mut search = Search { p, request, maps: true, indirect: false, seen: BTreeSet::new() };
@@ -408,7 +410,7 @@ fn stems(p: &Protocol, rule: &Rule) -> Option<(Stems, bool)> {
 }
 
 /// The relaxations that an accepted cut needs in order to reorder two responses, each with its reason.
-pub(super) fn exceptions(c: &Cutting<'_>) -> Vec<(&'static str, &'static str)> {
+pub(super) fn exceptions(c: &DividedRole<'_>) -> Vec<(&'static str, &'static str)> {
     let p = c.p;
     let answering = || c.rules().filter(|(_, effects, _)| effects.answers.is_some());
     let is_needed = |relaxed: &dyn Fn(&Rule, &Rule) -> bool| {
@@ -423,7 +425,7 @@ pub(super) fn exceptions(c: &Cutting<'_>) -> Vec<(&'static str, &'static str)> {
         })
     };
     let deleted = is_needed(&|one, _| stems(p, one).is_some_and(|(_, indirect)| indirect));
-    let redirected = is_needed(&|one, rival| turns_away(p, one) && !at_once(p, one, rival));
+    let redirected = is_needed(&|one, rival| rejects_on_arrival(p, one) && !at_once(p, one, rival));
     let found = [
         deleted
             .then_some(("one-answer", "each rule that answers a request deletes the only row that holds it")),
@@ -449,7 +451,7 @@ struct Search<'p> {
 
 impl Search<'_> {
     /// The tick in which a rule binds the request to this variable.
-    fn rule(&mut self, rule: &Rule, var: &str) -> Option<Stems> {
+    fn rule(&mut self, rule: &Rule, var: &str) -> Option<Ancestor> {
         let before = self.maps;
         self.maps &= reads(self.p, rule) == 1;
         let atoms = rule.body.iter().filter_map(|l| if let Literal::Atom(a) = l { Some(a) } else { None });
@@ -464,7 +466,7 @@ impl Search<'_> {
     }
 
     /// The tick that deletes the row which an atom reads, directly or through a timer.
-    fn row(&mut self, rule: &Rule, atom: &Atom, var: &str) -> Option<Stems> {
+    fn row(&mut self, rule: &Rule, atom: &Atom, var: &str) -> Option<Ancestor> {
         let timed = awaited_row(self.p, atom);
         let row = timed.as_ref().unwrap_or(atom);
         let holds = |i: &usize| matches!(&row.args[*i], Pattern::Var(v) if v.name == var);
@@ -476,7 +478,7 @@ impl Search<'_> {
     }
 
     /// The one tick in which a column of an event holds a request.
-    fn event(&mut self, rel: RelId, column: usize) -> Option<Stems> {
+    fn event(&mut self, rel: RelId, column: usize) -> Option<Ancestor> {
         let p = self.p;
         if rel == self.request {
             return (column == 0 && !resent(p, rel)).then_some((Tick::Taken, 0));
@@ -512,7 +514,7 @@ impl Search<'_> {
 /// it alone.
 fn only_mapped(p: &Protocol, rel: RelId, seen: &mut BTreeSet<RelId>) -> bool {
     let mut maps = |rule: &Rule| {
-        let tells = walk::aggregates(rule)
+        let is_observable = walk::aggregates(rule)
             || walk::exprs(rule)
                 .into_iter()
                 .flat_map(walk::holes)
@@ -524,7 +526,7 @@ fn only_mapped(p: &Protocol, rel: RelId, seen: &mut BTreeSet<RelId>) -> bool {
             (_, Head::Send { rel, .. }) => !p.relation(*rel).delivery.ordered,
             _ => true,
         };
-        reads(p, rule) == 1 && !tells && goes_on
+        reads(p, rule) == 1 && !is_observable && goes_on
     };
     walk::readers(p, rel).into_iter().all(|id| maps(&p.rules[id.index()]))
 }
@@ -587,7 +589,7 @@ fn implies(body: &[Literal], general: &[Literal]) -> Option<BTreeMap<String, Str
     let is_plain = |atom: &Atom| !atom.negated && atom.version == Version::Now;
     let mut names = BTreeMap::new();
     for literal in general {
-        let Literal::Atom(wanted) = literal else { return None };
+        let Literal::Atom(expected) = literal else { return None };
         names = body.iter().find_map(|literal| {
             let Literal::Atom(given) = literal else { return None };
             let mut names = names.clone();
@@ -598,8 +600,8 @@ fn implies(body: &[Literal], general: &[Literal]) -> Option<BTreeMap<String, Str
                 }
                 _ => false,
             };
-            let is_same = given.rel == wanted.rel && is_plain(given) && is_plain(wanted);
-            (is_same && wanted.args.iter().zip(&given.args).all(&mut covers)).then_some(names)
+            let is_same = given.rel == expected.rel && is_plain(given) && is_plain(expected);
+            (is_same && expected.args.iter().zip(&given.args).all(&mut covers)).then_some(names)
         })?;
     }
     Some(names)
@@ -629,7 +631,7 @@ fn one_row(p: &Protocol, rule: &Rule, var: &str, request: RelId, depth: usize) -
 /// weaker body than the rule, or read exactly the event that the rule derives.
 fn deletes(p: &Protocol, delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
     let Head::Delete { rel, args, forget: false } = &delete.head else { return false };
-    let wanted = |i: usize| match &atom.args[i] {
+    let expected = |i: usize| match &atom.args[i] {
         Pattern::Var(v) => Some(v.name.as_str()),
         _ => None,
     };
@@ -638,13 +640,14 @@ fn deletes(p: &Protocol, delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
         *rel == atom.rel
             && args.iter().enumerate().all(|(i, arg)| match arg {
                 None => true,
-                Some(e) => e.var.as_deref().and_then(called).is_some_and(|v| Some(v.as_str()) == wanted(i)),
+                Some(e) => e.var.as_deref().and_then(called).is_some_and(|v| Some(v.as_str()) == expected(i)),
             })
     };
     // An arithmetic error that cancels the block also cancels the deletion.
     let block = |rule: &Rule| rule.on.map(|(group, _)| group);
-    let unsure = block(delete).is_some_and(|group| block(rule) != Some(group) && all_or_nothing(p, group));
-    if delete.role != rule.role || unsure {
+    let may_be_cancelled =
+        block(delete).is_some_and(|group| block(rule) != Some(group) && all_or_nothing(p, group));
+    if delete.role != rule.role || may_be_cancelled {
         return false;
     }
     if rule.body.starts_with(&delete.body) {

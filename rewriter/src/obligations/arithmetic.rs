@@ -1,6 +1,6 @@
 //! An arithmetic error that stops a node prevents all effects of its input, but only those of that node and tick.
 
-use super::{Cutting, Ticks};
+use super::{DividedRole, Ticks};
 use crate::analysis::{Violation, walk};
 use anabranch_lang::effects::{Exposed, exposed, is_effect};
 use anabranch_lang::ir::{Protocol, RelId, RoleId, Routing, RuleId};
@@ -27,7 +27,7 @@ fn inputs(p: &Protocol, role: RoleId) -> Vec<(Exposed, RelId, BTreeSet<RuleId>)>
     inputs.flat_map(places).collect()
 }
 
-pub(super) fn check(c: &Cutting<'_>) -> Result<(), Violation> {
+pub(super) fn check(c: &DividedRole<'_>) -> Result<(), Violation> {
     for (exposed, input, rules) in inputs(c.p, c.role) {
         let run = c.runs[&exposed.rule];
         let is_apart = |id: &RuleId| is_effect(c.p, &c.p.rules[id.index()]) && c.runs[id] != run;

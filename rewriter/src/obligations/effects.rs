@@ -32,21 +32,21 @@ pub(crate) struct Effects<'p> {
     /// Where it reads `now_ms()`, which is the same in all rules of a tick.
     pub clock: Option<Place>,
     /// Where it calls `unique()` or `random()`, which give one value per binding.
-    pub draws: Option<Place>,
+    pub generates_value: Option<Place>,
     /// Its `on` block, if the block's rules share values that the prefix generates.
     pub shares: Option<GroupId>,
     /// Its `on` block, if that is all-or-nothing: one of its rules has arithmetic on the prefix that may fail.
     pub whole: Option<GroupId>,
     /// The types among whose values it chooses by the tick's seed, and so in the same way as all rules of a tick.
     /// `None` stands for any type, and for numbering the body's matches.
-    pub lots: Vec<(Option<String>, Place)>,
+    pub choice_types: Vec<(Option<String>, Place)>,
     /// Where it numbers all bindings of the tick.
     pub numbers: Option<Place>,
     /// Where it detects a node's first tick without `start`: by `replaced`, by `new` or `old` of a row that needs no
     /// input, or by storing a fact that holds only until the first input.
     pub starts: Option<Place>,
     /// Whether it only records that the node was replaced, and no rule observes when that record appears.
-    pub notes_loss: bool,
+    pub records_replacement: bool,
 }
 
 impl<'p> Effects<'p> {
@@ -60,9 +60,9 @@ impl<'p> Effects<'p> {
 
     /// Whether the rule acts once per tick, so that splitting the tick would repeat the effect.
     pub fn is_of_tick(&self, p: &Protocol) -> bool {
-        self.draws.is_some()
+        self.generates_value.is_some()
             || self.numbers.is_some()
-            || !self.lots.is_empty()
+            || !self.choice_types.is_empty()
             || self.sends.is_some_and(|rel| p.relation(rel).delivery.once)
     }
 
@@ -80,28 +80,30 @@ impl<'p> Effects<'p> {
             answers,
             redirects: matches!(rule.head, Head::Redirect { .. }),
             clock: generates.clock,
-            draws: generates.per_binding,
+            generates_value: generates.per_binding,
             shares: prefix.map(|(group, _)| group),
             whole: rule.on.map(|(group, _)| group).filter(|group| all_or_nothing(p, *group)),
-            lots: Vec::new(),
+            choice_types: Vec::new(),
             numbers: None,
-            starts: first.told(p, rule),
-            notes_loss: notes_loss(p, rule),
+            starts: first.detected_by(p, rule),
+            records_replacement: records_replacement(p, rule),
             reads,
         };
-        effects.lots(p);
+        effects.choice_types(p);
         effects
     }
 
     /// Records the uses of `choose` and `index`.
-    fn lots(&mut self, p: &Protocol) {
+    fn choice_types(&mut self, p: &Protocol) {
         for hole in head_exprs(&self.rule.head).into_iter().flat_map(walk::holes) {
             let Hole::Aggregate(a) = hole else { continue };
             match a.function {
-                AggregateFn::Choose => self.lots.push((lot(p, self.rule, &a.args[0]), a.place)),
+                AggregateFn::Choose => {
+                    self.choice_types.push((choice_type(p, self.rule, &a.args[0]), a.place))
+                }
                 AggregateFn::Index | AggregateFn::IndexBy => {
                     self.numbers = Some(a.place);
-                    self.lots.push((None, a.place));
+                    self.choice_types.push((None, a.place));
                 }
                 _ => {}
             }
@@ -111,7 +113,7 @@ impl<'p> Effects<'p> {
 
 /// The type among whose values a rule chooses, if no other type shares its choices. All integer types count as one,
 /// since 1 is the same value in each.
-fn lot(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
+fn choice_type(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
     let chosen = |x: &Pattern| matches!(x, Pattern::Var(v) if Some(&v.name) == what.var.as_ref());
     let bound = rule.body.iter().find_map(|literal| match literal {
         Literal::Atom(a) if !a.negated => {
@@ -137,10 +139,11 @@ struct FirstTick {
 
 impl FirstTick {
     /// Where a rule detects a node's first tick.
-    fn told(&self, p: &Protocol, rule: &Rule) -> Option<Place> {
-        let keeps = sides::unprompted(p, rule, &self.initial).is_some_and(|rel| p.relation(rel).is_table());
+    fn detected_by(&self, p: &Protocol, rule: &Rule) -> Option<Place> {
+        let keeps = sides::derived_without_input(p, rule, &self.initial)
+            .is_some_and(|rel| p.relation(rel).is_table());
         // An input in the first tick may prevent a row that a first tick without input would have stored.
-        if keeps && !sides::only_gains(p, rule, &self.statics) {
+        if keeps && !sides::only_gains_matches(p, rule, &self.statics) {
             return Some(rule.place);
         }
         rule.body.iter().find_map(|literal| self.read(p, literal))
@@ -174,16 +177,16 @@ pub(crate) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
 /// Whether a rule is `t(..) <= replaced()`, where `t` is durable and never read with `old` or `new`. The row could then
 /// equally have been written in a separate tick, before any input. If `t` were volatile, that would depend on which
 /// nodes have a disk, and which writes to it first: until then, `replaced` fires again after each crash.
-fn notes_loss(p: &Protocol, rule: &Rule) -> bool {
+fn records_replacement(p: &Protocol, rule: &Rule) -> bool {
     let ([Literal::Atom(atom)], Head::Now { rel, args }) = (&rule.body[..], &rule.head) else { return false };
     // A generated id does not depend on when it is generated.
-    let timeless = !args.iter().any(|e| takes(e, |hole| *hole != Hole::Unique));
-    let note = p.role(rule.role).replaced == Some(atom.rel) && !atom.negated && timeless;
-    note && p.relation(*rel).is_table() && p.relation(*rel).durable && !seen_to_change(p, *rel)
+    let ignores_time = !args.iter().any(|e| takes(e, |hole| *hole != Hole::Unique));
+    let note = p.role(rule.role).replaced == Some(atom.rel) && !atom.negated && ignores_time;
+    note && p.relation(*rel).is_table() && p.relation(*rel).durable && !change_is_observed(p, *rel)
 }
 
 /// Whether a rule reads `old` or `new` of a table, or of a relation derived from it without an event.
-fn seen_to_change(p: &Protocol, table: RelId) -> bool {
+fn change_is_observed(p: &Protocol, table: RelId) -> bool {
     let mut over = BTreeSet::from([table]);
     loop {
         let before = over.len();

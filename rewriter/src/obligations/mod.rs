@@ -27,7 +27,7 @@
 //! | `gone` | a rule that reads `gone` runs on the node that receives the request, in that node's own ticks |
 //! | `clock` | `now_ms()` is read on one node, in its own ticks, and then no timer acts in ticks whose logical time differs from their real time; otherwise time could run backwards |
 //! | `pure` | a rule that runs late takes no values from its tick, since facts of two ticks may meet in one |
-//! | `draws` | a shared value is generated once: the rules of an `on` block stay together, and so do rules that choose by the same tick's seed |
+//! | `generates_value` | a shared value is generated once: the rules of an `on` block stay together, and so do rules that choose by the same tick's seed |
 //! | `block` | an `on` block that an arithmetic error cancels stays whole, since each part would see only its own errors |
 //! | `arithmetic` | where a value from outside can stop the node, all effects of the input stay in the tick that takes it |
 //! | `answers` | the first response to a request could also be the first in the original ([`answers`]) |
@@ -89,7 +89,7 @@ pub(crate) struct Run {
 }
 
 /// A cut role, in the form that the obligations check.
-pub(crate) struct Cutting<'p> {
+pub(crate) struct DividedRole<'p> {
     pub p: &'p Protocol,
     pub role: RoleId,
     /// The effects of each rule of the protocol.
@@ -107,7 +107,7 @@ pub(crate) struct Cutting<'p> {
 }
 
 /// The name of an obligation, and the function that checks it.
-type Obligation = (&'static str, fn(&Cutting<'_>) -> Result<(), Violation>);
+type Obligation = (&'static str, fn(&DividedRole<'_>) -> Result<(), Violation>);
 
 /// All obligations except `answers`, which may also return assumptions, and `arithmetic`.
 const OBLIGATIONS: &[Obligation] = &[
@@ -121,31 +121,32 @@ const OBLIGATIONS: &[Obligation] = &[
     ("gone", gone),
     ("place", place),
     ("clock", clock),
-    ("draws", draws),
+    ("draws", generates_value),
     ("block", block),
     ("pure", pure),
 ];
 
 /// Checks all obligations except `answers` and `arithmetic`.
-pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Violation> {
+pub(crate) fn check(c: &DividedRole<'_>) -> Result<(), Violation> {
     OBLIGATIONS.iter().try_for_each(|(_, check)| check(c))
 }
 
 /// Checks the last obligations, `answers` and `arithmetic`. Returns the evidence for all obligations, and the remaining assumptions.
 pub(crate) fn answers(
-    c: &Cutting<'_>,
+    c: &DividedRole<'_>,
     rewrite: &'static str,
 ) -> Result<(Vec<Evidence>, Vec<Assumption>), Violation> {
-    let assumed = [answers::check(c)?, prompt(c.p, &c.shifted()), late(c)].concat();
+    let assumed = [answers::check(c)?, timer_assumptions(c.p, &c.shifted()), late(c)].concat();
     arithmetic::check(c)?;
     // Mention these obligations only for protocols that use the feature.
-    let said = |name: &&str| match *name {
+    let applies = |name: &&str| match *name {
         "calls" => c.p.relations.iter().any(|r| r.call == Some(Call::Made)),
         "gone" => c.p.watched().next().is_some(),
         "block" => c.rules().any(|(_, effects, _)| effects.whole.is_some()),
         _ => true,
     };
-    let all: Vec<&str> = OBLIGATIONS.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
+    let all: Vec<&str> =
+        OBLIGATIONS.iter().map(|(name, _)| *name).filter(applies).chain(["answers"]).collect();
     let because = format!("the obligations common to all splits and partitionings hold ({})", all.join(", "));
     let evidence = |name, because| Evidence { item: Item { rewrite, name }, because, rules: Vec::new() };
     let exceptions = start::exception(c).into_iter().chain(answers::exceptions(c));
@@ -154,7 +155,7 @@ pub(crate) fn answers(
 }
 
 /// The assumptions for `forget` rules that get their events late, and may then read other rows than in the original.
-fn late(c: &Cutting<'_>) -> Vec<Assumption> {
+fn late(c: &DividedRole<'_>) -> Vec<Assumption> {
     let statics = crate::analysis::sides::statics(c.p);
     let late = c.rules().filter_map(|(id, effects, run)| {
         let rule = &c.p.rules[id.index()];
@@ -166,12 +167,12 @@ fn late(c: &Cutting<'_>) -> Vec<Assumption> {
 }
 
 /// A rule and how it runs.
-type Running = (RuleId, Run);
+type RuleRun = (RuleId, Run);
 
-impl<'p> Cutting<'p> {
+impl<'p> DividedRole<'p> {
     /// A role that is split in two. Upstream rules run in the ticks `up`, and downstream rules that depend on crossing
     /// facts run in the ticks `down`.
-    pub fn split(s: &Sides<'p>, cone: &Cone, up: Ticks, down: Ticks) -> Cutting<'p> {
+    pub fn split(s: &Sides<'p>, cone: &Cone, up: Ticks, down: Ticks) -> DividedRole<'p> {
         let node = |side: Side| if side == Side::Stays { Node::Stays } else { Node::Moves };
         let run = |(id, side): (&RuleId, &Side)| {
             let ticks = match *side == s.up {
@@ -182,7 +183,7 @@ impl<'p> Cutting<'p> {
             };
             (*id, Run { node: node(*side), ticks })
         };
-        Cutting {
+        DividedRole {
             p: s.p,
             role: s.role,
             effects: Effects::of(s.p),
@@ -201,8 +202,8 @@ impl<'p> Cutting<'p> {
     }
 
     /// A role whose rules run as given.
-    pub fn running(p: &'p Protocol, role: RoleId, run: impl Fn(RuleId) -> Run) -> Cutting<'p> {
-        Cutting {
+    pub fn running(p: &'p Protocol, role: RoleId, run: impl Fn(RuleId) -> Run) -> DividedRole<'p> {
+        DividedRole {
             p,
             role,
             effects: Effects::of(p),
@@ -235,20 +236,23 @@ impl<'p> Cutting<'p> {
     }
 
     /// The first rule of a group that runs on another node than the group's first.
-    fn apart<K: Ord>(&self, group: impl Fn(&Effects<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
+    fn apart<K: Ord>(&self, group: impl Fn(&Effects<'p>) -> Option<K>) -> Option<(K, RuleRun, RuleRun)> {
         self.unlike(|a, b| a.node != b.node, group)
     }
 
     /// Like `apart`, but other ticks count too: a sealed response leaves the sequencer later than the rest of its tick.
-    fn parted<K: Ord>(&self, group: impl Fn(&Effects<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
+    fn separated_over_ticks<K: Ord>(
+        &self,
+        group: impl Fn(&Effects<'p>) -> Option<K>,
+    ) -> Option<(K, RuleRun, RuleRun)> {
         self.unlike(|a, b| a != b, group)
     }
 
-    /// Like `parted`, for the rules of a block. A sealed rule always leaves its block.
-    fn broken_up(
+    /// Like `separated_over_ticks`, for the rules of a block. A sealed rule always leaves its block.
+    fn separated_block(
         &self,
         block: impl Fn(&Effects<'p>) -> Option<GroupId>,
-    ) -> Option<(GroupId, Running, Running)> {
+    ) -> Option<(GroupId, RuleRun, RuleRun)> {
         self.unlike(|a, b| a != b || a.ticks == Ticks::Sealed, block)
     }
 
@@ -256,8 +260,8 @@ impl<'p> Cutting<'p> {
         &self,
         differ: impl Fn(Run, Run) -> bool,
         group: impl Fn(&Effects<'p>) -> Option<K>,
-    ) -> Option<(K, Running, Running)> {
-        let mut first: BTreeMap<K, Running> = BTreeMap::new();
+    ) -> Option<(K, RuleRun, RuleRun)> {
+        let mut first: BTreeMap<K, RuleRun> = BTreeMap::new();
         for (id, effects, run) in self.rules() {
             let Some(key) = group(effects) else { continue };
             match first.get(&key) {
@@ -270,7 +274,7 @@ impl<'p> Cutting<'p> {
     }
 }
 
-fn heads(c: &Cutting<'_>) -> Result<(), Violation> {
+fn heads(c: &DividedRole<'_>) -> Result<(), Violation> {
     let bundled = |rel: RelId| {
         let machine = c.p.machines.iter().find(|m| m.inputs().contains(&rel));
         machine.map_or(rel, |m| m.feed)
@@ -291,7 +295,7 @@ fn heads(c: &Cutting<'_>) -> Result<(), Violation> {
     )))
 }
 
-fn stream(c: &Cutting<'_>) -> Result<(), Violation> {
+fn stream(c: &DividedRole<'_>) -> Result<(), Violation> {
     let to = |d: &Effects<'_>| {
         let message = c.p.relation(d.sends?);
         message.role.filter(|_| message.delivery.ordered)
@@ -326,11 +330,11 @@ fn stream(c: &Cutting<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-fn once(c: &Cutting<'_>) -> Result<(), Violation> {
+fn once(c: &DividedRole<'_>) -> Result<(), Violation> {
     let word = |rel: RelId| {
         let delivery = c.p.relation(rel).delivery;
         let words = [("once", delivery.once), ("logged", delivery.logged), ("ordered", delivery.ordered)];
-        words.into_iter().find(|(_, said)| *said).map(|(word, _)| word)
+        words.into_iter().find(|(_, is_declared)| *is_declared).map(|(word, _)| word)
     };
     let sent = |d: &Effects<'_>| d.sends.filter(|rel| word(*rel).is_some());
     let twice = |rel: RelId, place| {
@@ -362,7 +366,7 @@ fn once(c: &Cutting<'_>) -> Result<(), Violation> {
                 .help(format!("leave this rule where it is{}", without(rel))));
         }
     }
-    match c.parted(sent) {
+    match c.separated_over_ticks(sent) {
         None => Ok(()),
         Some((rel, (one, _), (other, _))) => Err(twice(rel, c.place(other))
             .here("sent in one tick")
@@ -371,7 +375,7 @@ fn once(c: &Cutting<'_>) -> Result<(), Violation> {
     }
 }
 
-fn event_driven(c: &Cutting<'_>) -> Result<(), Violation> {
+fn event_driven(c: &DividedRole<'_>) -> Result<(), Violation> {
     for (id, effects, _) in c.rules() {
         let acts = match &effects.rule.head {
             Head::Now { rel, .. } => c.p.relation(*rel).is_event(),
@@ -388,14 +392,14 @@ fn event_driven(c: &Cutting<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-fn ends(c: &Cutting<'_>) -> Result<(), Violation> {
+fn ends(c: &DividedRole<'_>) -> Result<(), Violation> {
     let mut warnings = Vec::new();
     anabranch_lang::check::endless::check(c.p, &mut warnings);
     let start = |place: Place| (place.0.start().line, place.0.start().column);
-    let mine = |w: &anabranch_lang::diag::Diagnostic| {
+    let is_relevant = |w: &anabranch_lang::diag::Diagnostic| {
         c.runs.keys().any(|id| start(c.place(*id)) == start(Place(w.primary.0)))
     };
-    match warnings.into_iter().find(mine) {
+    match warnings.into_iter().find(is_relevant) {
         None => Ok(()),
         Some(w) => Err(Violation::new("ends", Place(w.primary.0), w.message)
             .here("in the original this stops all rules of the role")
@@ -405,7 +409,7 @@ fn ends(c: &Cutting<'_>) -> Result<(), Violation> {
 
 /// For the rules, `gone` is a message that the request's node sends to itself. It arrives at
 /// [the request's partition](crate::cohash).
-fn gone(c: &Cutting<'_>) -> Result<(), Violation> {
+fn gone(c: &DividedRole<'_>) -> Result<(), Violation> {
     for (request, gone) in c.p.watched() {
         for (id, _, run) in c.rules().filter(|(_, effects, _)| effects.reads.iter().any(|m| m.rel == gone)) {
             let elsewhere =
@@ -428,7 +432,7 @@ fn gone(c: &Cutting<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-fn calls(c: &Cutting<'_>) -> Result<(), Violation> {
+fn calls(c: &DividedRole<'_>) -> Result<(), Violation> {
     let called = |rel: &RelId| c.p.relation(*rel).call.is_some_and(|part| part != Call::Gone);
     for (id, effects, run) in c.rules() {
         let Some(rel) = effects.writes.into_iter().chain(effects.reads.iter().map(|m| m.rel)).find(called)
@@ -457,7 +461,7 @@ fn calls(c: &Cutting<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-fn place(c: &Cutting<'_>) -> Result<(), Violation> {
+fn place(c: &DividedRole<'_>) -> Result<(), Violation> {
     // Only a split fills `taken`. For a role without rules, nothing else distinguishes it from a partitioning.
     if !c.taken.is_empty() && c.runs.values().all(|run| run.node != Node::Partition) {
         let mut later = c.rules().filter(|(.., run)| run.ticks != Ticks::Own);
@@ -485,7 +489,7 @@ fn place(c: &Cutting<'_>) -> Result<(), Violation> {
     }
 }
 
-fn clock(c: &Cutting<'_>) -> Result<(), Violation> {
+fn clock(c: &DividedRole<'_>) -> Result<(), Violation> {
     let found: Vec<(RuleId, Run, Place)> =
         c.rules().filter_map(|(id, d, run)| Some((id, run, d.clock?))).collect();
     for (id, run, place) in &found {
@@ -574,12 +578,12 @@ fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
 
 /// The assumptions for timers in ticks whose logical time differs from their real time. A lease, for example, then
 /// appears longer or shorter.
-pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
+pub(crate) fn timer_assumptions(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
     let name = |(_, timer): (RuleId, RelId)| Assumption::Timer { name: p.relation(timer).name.clone() };
     acts(p, rules).into_iter().map(name).collect()
 }
 
-fn pure(c: &Cutting<'_>) -> Result<(), Violation> {
+fn pure(c: &DividedRole<'_>) -> Result<(), Violation> {
     for (id, effects, run) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
         // Groups in one tick make the same choice. Inputs and timers may be spread over ticks in the original too,
         // unless another node has seen them together.
@@ -588,19 +592,23 @@ fn pure(c: &Cutting<'_>) -> Result<(), Violation> {
             let comes = is_input(relation) || matches!(relation.kind, RelationKind::Timer(_));
             m.drives(c.p) && (!comes || c.is_shared(m.rel, run.node))
         };
-        let told = |rel: &RelId| c.p.relation(*rel).is_event() && c.p.relation(*rel).durable;
-        let tells = match effects.writes.is_some_and(|rel| c.p.relation(rel).kind.is_machine_input()) {
+        let is_durable_event = |rel: &RelId| c.p.relation(*rel).is_event() && c.p.relation(*rel).durable;
+        let machine_effect = match effects.writes.is_some_and(|rel| c.p.relation(rel).kind.is_machine_input())
+        {
             true => "feeds a durable state machine in tick order",
             false => "notifies the application in tick order",
         };
-        let chooses =
-            effects.lots.first().map(|(_, place)| *place).filter(|_| effects.reads.iter().any(derived));
+        let chooses = effects
+            .choice_types
+            .first()
+            .map(|(_, place)| *place)
+            .filter(|_| effects.reads.iter().any(derived));
         let what = [
-            ("generates a value", effects.draws),
+            ("generates a value", effects.generates_value),
             ("reads the clock", effects.clock),
             ("numbers the facts of one tick", effects.numbers),
             ("chooses by the seed of its tick", chooses),
-            (tells, effects.writes.filter(told).map(|_| c.place(id))),
+            (machine_effect, effects.writes.filter(is_durable_event).map(|_| c.place(id))),
         ];
         if let Some((what, place)) = what.into_iter().find_map(|(what, place)| Some((what, place?))) {
             return Err(Violation::new(
@@ -616,8 +624,8 @@ fn pure(c: &Cutting<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-fn draws(c: &Cutting<'_>) -> Result<(), Violation> {
-    if let Some((_, (one, _), (other, _))) = c.broken_up(|d| d.shares) {
+fn generates_value(c: &DividedRole<'_>) -> Result<(), Violation> {
+    if let Some((_, (one, _), (other, _))) = c.separated_block(|d| d.shares) {
         return Err(Violation::new(
             "draws",
             c.place(other),
@@ -628,7 +636,8 @@ fn draws(c: &Cutting<'_>) -> Result<(), Violation> {
         .help("name what the rule sends (`naming`): the generated value is then in an event that both rules read"));
     }
     for (id, effects, _) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Steps) {
-        if let Some(place) = effects.draws.or(effects.lots.first().map(|(_, place)| *place)) {
+        if let Some(place) = effects.generates_value.or(effects.choice_types.first().map(|(_, place)| *place))
+        {
             return Err(Violation::new(
                 "draws",
                 place,
@@ -645,7 +654,7 @@ fn draws(c: &Cutting<'_>) -> Result<(), Violation> {
     for (_, effects, run) in c.rules() {
         let elsewhere = c.sequenced || run.ticks != Ticks::Own || run.node == Node::Moves;
         let timer = effects.reads.iter().filter(unnamed).find(|m| elsewhere || c.is_shared(m.rel, run.node));
-        if let (Some(place), Some(timer)) = (effects.draws, timer) {
+        if let (Some(place), Some(timer)) = (effects.generates_value, timer) {
             return Err(Violation::new(
                 "draws",
                 place,
@@ -660,12 +669,13 @@ fn draws(c: &Cutting<'_>) -> Result<(), Violation> {
     // would not.
     let all = || {
         c.rules().flat_map(|(id, effects, run)| {
-            effects.lots.iter().map(move |(lots, place)| (id, run, lots, place))
+            effects.choice_types.iter().map(move |(choice_types, place)| (id, run, choice_types, place))
         })
     };
-    for (id, run, lots, place) in all() {
+    for (id, run, choice_types, place) in all() {
         let before = all().take_while(|(earlier, ..)| *earlier != id);
-        let alike = |others: &Option<String>| lots.is_none() || others.is_none() || lots == others;
+        let alike =
+            |others: &Option<String>| choice_types.is_none() || others.is_none() || choice_types == others;
         for (other, there, ..) in before.filter(|(_, _, others, _)| alike(others)) {
             let own = run.ticks == Ticks::Own && there.ticks == Ticks::Own;
             if there != run && !own {
@@ -683,8 +693,8 @@ fn draws(c: &Cutting<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-fn block(c: &Cutting<'_>) -> Result<(), Violation> {
-    let Some((_, (one, _), (other, _))) = c.broken_up(|d| d.whole) else { return Ok(()) };
+fn block(c: &DividedRole<'_>) -> Result<(), Violation> {
+    let Some((_, (one, _), (other, _))) = c.separated_block(|d| d.whole) else { return Ok(()) };
     let message =
         "the rules of this `on` block fire all or nothing, but an arithmetic error would stop only one part";
     Err(Violation::new("block", c.place(other), message)
@@ -709,17 +719,20 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Vio
     apart.rules.iter_mut().for_each(|rule| rule.on = None);
     anabranch_lang::ir::number_leaves(&mut apart);
     for (rule, alone) in before.rules.iter().zip(typed(&apart).rules) {
-        let untold = |literal: &Literal| {
+        let is_untyped_literal = |literal: &Literal| {
             let (Literal::Let(pattern, e) | Literal::For(pattern, e)) = literal else { return None };
             let is_inferred = || {
                 has_bare_number(&e.tokens.0)
                     || syn::parse2(e.tokens.0.clone()).is_ok_and(|e| crate::keys::takes_its_type(&e))
             };
-            let is_open =
-                |name: &String| alone.get(name).map_or_else(is_inferred, |told| told.known == Known::Guessed);
+            let is_open = |name: &String| {
+                alone.get(name).map_or_else(is_inferred, |inferred| inferred.known == Known::Guessed)
+            };
             anabranch_lang::ir::query::vars(pattern).into_iter().find(is_open)
         };
-        let Some(name) = rule.body[..rule.on.map_or(0, |on| on.1)].iter().find_map(untold) else { continue };
+        let Some(name) = rule.body[..rule.on.map_or(0, |on| on.1)].iter().find_map(is_untyped_literal) else {
+            continue;
+        };
         // Compare all such blocks, since the remainder of one may have the former size of another.
         let own = block(before, rule).map(|(bindings, _)| bindings);
         let sizes = |p: &Protocol| {

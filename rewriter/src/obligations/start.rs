@@ -12,7 +12,7 @@
 //!   write, the next start makes it before its node takes any input. In the original, that second start changes
 //!   nothing.
 
-use super::{Cutting, Effects, Node, Run, Ticks};
+use super::{DividedRole, Effects, Node, Run, Ticks};
 use crate::analysis::{Violation, walk};
 use crate::routing::is_input;
 use anabranch_lang::ir::{
@@ -27,12 +27,12 @@ struct Exceptions {
     seeds: bool,
 }
 
-pub(super) fn check(c: &Cutting<'_>) -> Result<(), Violation> {
+pub(super) fn check(c: &DividedRole<'_>) -> Result<(), Violation> {
     first_tick(c, Exceptions { passive: is_passive(c), seeds: true })
 }
 
 /// The exception that an accepted cut needs, as an item and its reason.
-pub(super) fn exception(c: &Cutting<'_>) -> Option<(&'static str, &'static str)> {
+pub(super) fn exception(c: &DividedRole<'_>) -> Option<(&'static str, &'static str)> {
     let holds = |seeds| first_tick(c, Exceptions { passive: false, seeds }).is_ok();
     match (holds(false), is_passive(c)) {
         (true, _) => None,
@@ -45,7 +45,7 @@ pub(super) fn exception(c: &Cutting<'_>) -> Option<(&'static str, &'static str)>
     }
 }
 
-fn is_passive(c: &Cutting<'_>) -> bool {
+fn is_passive(c: &DividedRole<'_>) -> bool {
     let is_spontaneous = |rel: RelId| {
         let relation = c.p.relation(rel);
         is_input(relation) || matches!(relation.kind, RelationKind::Timer(_) | RelationKind::Start)
@@ -85,14 +85,14 @@ fn is_seed(p: &Protocol, id: RuleId, role: &[RuleId]) -> bool {
         read == *rel || followers.iter().any(|id| p.rules[id.index()].head.relation() == Some(read))
     };
     // A negated `new` triggers nothing, but still distinguishes the start that wrote the row from later ones.
-    let tells_starts_apart = |m: &walk::Mention<'_>| match m.atom.map(|atom| atom.version) {
+    let distinguishes_starts = |m: &walk::Mention<'_>| match m.atom.map(|atom| atom.version) {
         Some(Version::Old) => true,
         Some(Version::New) => follows(m.rel),
         _ => false,
     };
     let touches = |other: &RuleId| {
         let other = &p.rules[other.index()];
-        other.head.relation() == Some(*rel) || walk::mentions(other).iter().any(tells_starts_apart)
+        other.head.relation() == Some(*rel) || walk::mentions(other).iter().any(distinguishes_starts)
     };
     start.rel == p.role(rule.role).start
         && is_wild(start)
@@ -106,16 +106,16 @@ fn is_seed(p: &Protocol, id: RuleId, role: &[RuleId]) -> bool {
 /// The loss of a disk may be recorded by the remaining part, or by a sequencer, since partitions take no input before
 /// it starts. Parts of a role that records losses share fate, and so lose their disks together. The record therefore
 /// exists whenever it would exist in the original.
-fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Violation> {
+fn first_tick(c: &DividedRole<'_>, exceptions: Exceptions) -> Result<(), Violation> {
     let sequenced = c.runs.values().any(|run| run.node == Node::Partition);
     let noted = if sequenced { Node::Moves } else { Node::Stays };
-    let tells = |(_, effects, run): (RuleId, &Effects<'_>, Run)| {
-        let harmless = effects.notes_loss && run == Run { node: noted, ticks: Ticks::Own };
+    let detects_start = |(_, effects, run): (RuleId, &Effects<'_>, Run)| {
+        let harmless = effects.records_replacement && run == Run { node: noted, ticks: Ticks::Own };
         let of_loss = effects.reads.iter().any(|m| c.p.role(c.role).replaced == Some(m.rel));
         let harmless = harmless || exceptions.passive && run.node == Node::Stays && !of_loss;
         effects.starts.filter(|_| !harmless).map(|place| (place, of_loss))
     };
-    let Some((place, of_loss)) = c.rules().find_map(tells) else {
+    let Some((place, of_loss)) = c.rules().find_map(detects_start) else {
         return if exceptions.passive { Ok(()) } else { first_step(c, exceptions.seeds) };
     };
     if of_loss {
@@ -137,7 +137,7 @@ fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Violation> 
 }
 
 /// Checks the rules that `start` triggers.
-fn first_step(c: &Cutting<'_>, seeds: bool) -> Result<(), Violation> {
+fn first_step(c: &DividedRole<'_>, seeds: bool) -> Result<(), Violation> {
     let start = c.p.role(c.role).start;
     let all: Vec<RuleId> = c.runs.keys().copied().collect();
     let read = c.rules().find_map(|(_, effects, _)| effects.reads.iter().find(|m| m.rel == start));

@@ -14,7 +14,7 @@
 //! step that it thawed after. The offset makes all partitions start frozen, until the sequencer has sent its stored
 //! state.
 
-use super::divide::{Division, Kind};
+use super::divide::{Division, Placement};
 use super::totals::{self, Write};
 use crate::analysis::rust::may_panic;
 use crate::analysis::walk::{self, head_exprs_mut, rename_in, rename_in_expr};
@@ -69,9 +69,9 @@ struct Names {
     sequencer: String,
     /// The name of the instance of the module `steps`.
     steps: String,
-    wanted: String,
+    requested: String,
     idle: String,
-    go: String,
+    decide: String,
     applied: String,
     thaw: String,
     frozen_at: String,
@@ -100,7 +100,7 @@ struct Builder<'d> {
     /// The events that partitions read in place of their own inputs.
     released: BTreeMap<RelId, RelId>,
     /// The event of the decision.
-    go: RelId,
+    decide: RelId,
     /// The event that all partitions have applied the decision.
     complete: RelId,
     /// The event in which a partition applies the decision.
@@ -149,13 +149,13 @@ impl<'d> Builder<'d> {
         }
         let steps = free.stem(sequencer);
         free.take(sequencer);
-        let mut name = |wanted: &str| free.stem(wanted);
+        let mut name = |requested: &str| free.stem(requested);
         let names = Names {
             role: p.role(role).name.clone(),
             sequencer: sequencer.to_owned(),
-            wanted: name("call_step"),
+            requested: name("call_step"),
             idle: name("no_step"),
-            go: name("decide"),
+            decide: name("decide"),
             applied: name("applied_step"),
             thaw: name(&format!("{steps}_thaw")),
             steps,
@@ -177,7 +177,7 @@ impl<'d> Builder<'d> {
             decided: BTreeMap::new(),
             copy: BTreeMap::new(),
             released: BTreeMap::new(),
-            go: RelId(0),
+            decide: RelId(0),
             complete: RelId(0),
             applied: RelId(0),
             rows: Vec::new(),
@@ -231,23 +231,24 @@ impl<'d> Builder<'d> {
         let mut part = Role::whole(name, docs, instances, start, old.place);
         part.part_of = Some(self.p.family(self.role));
         part.shares_fate = true;
-        let moves = |rel: &RelId| self.d.shared.contains(rel);
+        let moves = |rel: &RelId| self.d.at_sequencer.contains(rel);
         part.replaced = old.replaced.filter(moves);
         self.out.roles.push(part);
         let old = &mut self.out.roles[self.role.index()];
         old.partitioned = true;
         old.shares_fate = true;
         old.replaced = old.replaced.filter(|rel| !moves(rel));
-        for rel in &self.d.shared {
+        for rel in &self.d.at_sequencer {
             self.out.relations[rel.index()].role = Some(self.new);
         }
         for (rel, routing) in &self.d.routings.0 {
             let relation = &mut self.out.relations[rel.index()];
             if crate::routing::is_written(relation) {
-                relation.routing = Some(crate::routing::typed(self.d.typed.0.get(rel).unwrap_or(routing)));
+                relation.routing =
+                    Some(crate::routing::typed(self.d.typed_routings.0.get(rel).unwrap_or(routing)));
             }
         }
-        self.go = self.number(self.names.go.clone(), self.new);
+        self.decide = self.number(self.names.decide.clone(), self.new);
         self.complete = self.number(self.names.complete.clone(), self.new);
         self.applied = self.number(self.names.applied.clone(), self.role);
     }
@@ -258,9 +259,9 @@ impl<'d> Builder<'d> {
             role,
             sequencer,
             steps,
-            wanted,
+            requested,
             idle,
-            go,
+            decide,
             applied,
             complete,
             thaw,
@@ -281,7 +282,7 @@ impl<'d> Builder<'d> {
             total(parts, 1, &format!("{n}, {i}")),
         ];
         let module_use = use_module!("steps", steps;
-            chief = sequencer, shard = role, wanted, idle, decide = go, applied, complete, thaw, frozen_at,
+            chief = sequencer, shard = role, requested, idle, decide, applied, complete, thaw, frozen_at,
             thawed_to = thawed, n = format!("({n})"), i = format!("({i})"), rows, rows_here, parts, parts_here);
         self.uses.insert(0, module_use);
     }
@@ -305,7 +306,7 @@ impl<'d> Builder<'d> {
 
     /// Adds the partitions' copies of the sequencer's tables and events.
     fn copies(&mut self) {
-        for rel in &self.d.copied {
+        for rel in &self.d.copied_state {
             let original = self.p.relation(*rel).clone();
             let mut copy = original.clone();
             copy.durable = false;
@@ -319,7 +320,7 @@ impl<'d> Builder<'d> {
                 false => self.bring("copied", *rel, copy),
             }
         }
-        for rel in &self.d.seen {
+        for rel in &self.d.forwarded_events {
             let original = self.as_read(*rel);
             let name = self.free.declare(&format!("{}_seen", original.name));
             let event = self.stand_in(&original, name, self.role);
@@ -362,7 +363,7 @@ impl<'d> Builder<'d> {
     /// Sends a decision's events along with it. Call this after `inputs`, which creates the stand-ins for queued
     /// inputs.
     fn send_seen(&mut self) {
-        for rel in &self.d.seen {
+        for rel in &self.d.forwarded_events {
             self.bring("seen", self.decided.get(rel).copied().unwrap_or(*rel), self.copy[rel]);
         }
     }
@@ -374,8 +375,8 @@ impl<'d> Builder<'d> {
         let called = self.free.stem(&format!("{into}_step"));
         let [out, sent, here] =
             ["out", "sent", "here"].map(|name| self.free.fresh(&format!("{into}_{name}")));
-        let Names { role, sequencer, go, applied, .. } = &self.names;
-        self.uses.push(use_module!(which, out; chief = sequencer, from, row, out, decide = go));
+        let Names { role, sequencer, decide, applied, .. } = &self.names;
+        self.uses.push(use_module!(which, out; chief = sequencer, from, row, out, decide));
         self.uses.push(use_module!("bring", called;
             chief = sequencer, shard = role, row, out, into, sent, here, applied));
         self.rows.push([sent, here]);
@@ -388,15 +389,16 @@ impl<'d> Builder<'d> {
 
     /// Queues inputs: the sequencer's until a step, and a partition's while it is frozen.
     fn inputs(&mut self) {
-        for rel in self.d.stepped.clone() {
+        for rel in self.d.queued_inputs.clone() {
             let original = self.as_read(rel);
             let name = &original.name;
             let now = self.free.stem(&format!("{name}_now"));
             let event = self.stand_in(&original, now.clone(), self.new);
             self.decided.insert(rel, event);
-            let (row, Names { sequencer, wanted, idle, go, .. }) = (row(&original.columns), &self.names);
+            let (row, Names { sequencer, requested, idle, decide, .. }) =
+                (row(&original.columns), &self.names);
             self.uses.push(use_module!("stepped", now;
-                chief = sequencer, input = name, row, now, wanted, idle, decide = go));
+                chief = sequencer, input = name, row, now, requested, idle, decide));
             if matches!(&original.kind, RelationKind::Timer(timer) if matches!(timer.schedule, Schedule::Every { .. }))
             {
                 self.pause(rel, &now);
@@ -410,7 +412,7 @@ impl<'d> Builder<'d> {
             let timer = matches!(original.kind, RelationKind::Timer(_));
             if original.role != Some(self.role)
                 || !(is_input(&original) || timer)
-                || self.d.shared.contains(&rel)
+                || self.d.at_sequencer.contains(&rel)
                 || !read
             {
                 continue;
@@ -464,14 +466,14 @@ impl<'d> Builder<'d> {
         let name = Tokens::name(number).0;
         let positive = Expr { tokens: Tokens(quote!(#name > 0)), var: None, ..variable(number) };
         let stepping = [atom(self.applied, Version::Now, vec![bind(number)]), Literal::If(positive)];
-        for (id, kind) in self.d.kinds.clone() {
+        for (id, kind) in self.d.placements.clone() {
             let rule = &mut self.out.rules[id.index()];
-            let edge = rule.body.iter().position(|l| fires(l, &self.d.copied));
+            let edge = rule.body.iter().position(|l| fires(l, &self.d.copied_state));
             let map = match kind {
-                Kind::Sequencer | Kind::Sealed => &self.decided,
-                Kind::Partition | Kind::Applied | Kind::Part => &self.copy,
+                Placement::Sequencer | Placement::Sealed => &self.decided,
+                Placement::Partition | Placement::InStep | Placement::PartialResult => &self.copy,
             };
-            if matches!(kind, Kind::Sequencer | Kind::Sealed) {
+            if matches!(kind, Placement::Sequencer | Placement::Sealed) {
                 rule.role = self.new;
             }
             let released = &self.released;
@@ -486,7 +488,7 @@ impl<'d> Builder<'d> {
                 }
             }
             // An edge of a copy counts only if a step caused it, and not the initial copying.
-            if let (Some(at), Kind::Applied | Kind::Part) = (edge, kind) {
+            if let (Some(at), Placement::InStep | Placement::PartialResult) = (edge, kind) {
                 // A rule that read more than its prefix would no longer do all or nothing with the others.
                 let prefix = rule.on.map_or(0, |(_, n)| n);
                 let within = if at < prefix { 0..prefix } else { prefix..rule.body.len() };
@@ -495,7 +497,7 @@ impl<'d> Builder<'d> {
                 rule.body.splice(place..place, stepping.clone());
                 rule.on.iter_mut().filter(|_| at < prefix).for_each(|(_, n)| *n += stepping.len());
             }
-            if kind == Kind::Sealed {
+            if kind == Placement::Sealed {
                 rule.on = None;
             }
         }
@@ -503,8 +505,8 @@ impl<'d> Builder<'d> {
         let mut sides: BTreeMap<_, BTreeSet<bool>> = BTreeMap::new();
         for (i, rule) in self.out.rules.iter().enumerate() {
             if let Some((group, _)) = rule.on {
-                let kind = self.d.kinds.get(&anabranch_lang::ir::RuleId(i as u32));
-                let there = matches!(kind, Some(Kind::Sequencer | Kind::Sealed));
+                let kind = self.d.placements.get(&anabranch_lang::ir::RuleId(i as u32));
+                let there = matches!(kind, Some(Placement::Sequencer | Placement::Sealed));
                 sides.entry(group).or_default().insert(there);
             }
         }
@@ -538,7 +540,7 @@ impl<'d> Builder<'d> {
             }
             totals.insert(*rel, *rel);
         }
-        for rel in &self.d.parts - &self.d.totals.combined {
+        for rel in &self.d.aggregates - &self.d.totals.combined {
             let mut like = self.p.relation(rel).clone();
             like.columns.iter_mut().for_each(|column| (column.lattice, column.first) = (None, None));
             let (name, row, place) = (like.name.clone(), row(&like.columns), like.place);
@@ -605,10 +607,10 @@ impl<'d> Builder<'d> {
     /// Splits each sealed rule in two. The first half stores its bindings at the decision, and the second fires with
     /// the combined results.
     fn sealed_rules(&mut self, totals: &BTreeMap<RelId, RelId>) {
-        let go = self.go;
+        let decide = self.decide;
         let complete = self.complete;
         let sealed: Vec<_> =
-            self.d.kinds.iter().filter(|(_, k)| **k == Kind::Sealed).map(|(id, _)| *id).collect();
+            self.d.placements.iter().filter(|(_, k)| **k == Placement::Sealed).map(|(id, _)| *id).collect();
         for (i, id) in sealed.into_iter().enumerate() {
             let rule = self.out.rules[id.index()].clone();
             let due = self.free.declare(&format!("due_{}", i + 1));
@@ -617,7 +619,7 @@ impl<'d> Builder<'d> {
             let mut columns = Vec::new();
             let mut values = Vec::new();
             let mut patterns = vec![bind(&self.names.number)];
-            let mut first = vec![atom(go, Version::Now, vec![bind(&self.names.number)])];
+            let mut first = vec![atom(decide, Version::Now, vec![bind(&self.names.number)])];
             let mut then = Vec::new();
             for literal in &rule.body {
                 match literal {

@@ -1,14 +1,14 @@
 //! The precondition of partial partitioning and of sealing.
 
 use super::build::{fires, is_switched};
-use super::divide::{Division, Kind, driven, local_head};
+use super::divide::{Division, Placement, is_driven, local_head};
 use super::sealing::{sealed, totals};
 use super::totals::accumulated;
 use crate::analysis::rust;
 use crate::analysis::{Violation, walk};
 use crate::cohash::uses::Uses;
 use crate::keys::{Closure, Mode, Term};
-use crate::obligations::{self, Cutting, Node, Run, Ticks};
+use crate::obligations::{self, DividedRole, Node, Run, Ticks};
 use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_lang::diag::Diagnostic;
@@ -38,7 +38,7 @@ pub(super) fn refuse(
 
 /// Checks every item, and returns the evidence.
 pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justification, Box<Refusal>> {
-    let uses = Uses::of_part(p, role, &d.known);
+    let uses = Uses::of_part(p, role, &d.dependencies);
     whole(p, role, d)?;
     independent(p, &uses, d)?;
     left(p, role, d)?;
@@ -46,46 +46,55 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     let led = led(p, d);
     // A view holds in its partition regardless of what changed it.
     let in_step = |id: RuleId| led.contains(&id) && walk::is_driven(p, &p.rules[id.index()]);
-    let taken =
-        d.shared.iter().filter(|rel| is_input(p.relation(**rel))).map(|rel| (*rel, Node::Moves)).collect();
-    let cutting =
-        Cutting { sequenced: true, taken, ..Cutting::running(p, role, |id| run(d.kinds[&id], in_step(id))) };
-    obligations::check(&cutting).map_err(refuse)?;
+    let taken = d
+        .at_sequencer
+        .iter()
+        .filter(|rel| is_input(p.relation(**rel)))
+        .map(|rel| (*rel, Node::Moves))
+        .collect();
+    let divided_role = DividedRole {
+        sequenced: true,
+        taken,
+        ..DividedRole::running(p, role, |id| run(d.placements[&id], in_step(id)))
+    };
+    obligations::check(&divided_role).map_err(refuse)?;
     sequencer(p, &uses, d)?;
     replicated(p, &uses, d)?;
-    let masked = d.partitions(p, role);
-    let mut partitions = Uses::of_part(&masked, role, &d.known);
+    let masked = d.as_seen_by_partitions(p, role);
+    let mut partitions = Uses::of_part(&masked, role, &d.dependencies);
     applied(p, &uses, d, &partitions.everywhere())?;
     durable(p, &led)?;
     sealed(p, role, &uses, d)?;
     totals(p, role, &uses, &partitions, d, &led)?;
     let mut inner = crate::cohash::check::meet(&mut partitions, &d.routings)?;
-    let (owed, assumed) = obligations::answers(&cutting, super::NAME).map_err(refuse)?;
-    inner.established.splice(0..0, owed);
+    let (obligations_met, assumed) = obligations::answers(&divided_role, super::NAME).map_err(refuse)?;
+    inner.established.splice(0..0, obligations_met);
     inner.assumptions.extend(assumed);
     Ok(justify(p, role, d, &mut inner))
 }
 
 /// Where and when a rule runs. If a step triggers it (`led`), it runs in all partitions, as part of one tick.
-fn run(kind: Kind, led: bool) -> Run {
+fn run(kind: Placement, led: bool) -> Run {
     let (node, ticks) = match kind {
         // The decision is a tick of the original.
-        Kind::Sequencer => (Node::Moves, Ticks::Own),
-        Kind::Sealed => (Node::Moves, Ticks::Sealed),
-        Kind::Partition if !led => (Node::Partition, Ticks::Own),
-        Kind::Partition | Kind::Applied | Kind::Part => (Node::Partition, Ticks::Steps),
+        Placement::Sequencer => (Node::Moves, Ticks::Own),
+        Placement::Sealed => (Node::Moves, Ticks::Sealed),
+        Placement::Partition if !led => (Node::Partition, Ticks::Own),
+        Placement::Partition | Placement::InStep | Placement::PartialResult => {
+            (Node::Partition, Ticks::Steps)
+        }
     };
     Run { node, ticks }
 }
 
 /// The rules of the partitions that a step triggers, directly or indirectly.
 fn led(p: &Protocol, d: &Division) -> BTreeSet<RuleId> {
-    let of_kinds = |kinds: &[Kind]| -> Vec<RuleId> {
-        d.kinds.iter().filter(|(_, kind)| kinds.contains(kind)).map(|(id, _)| *id).collect()
+    let of_kinds = |kinds: &[Placement]| -> Vec<RuleId> {
+        d.placements.iter().filter(|(_, kind)| kinds.contains(kind)).map(|(id, _)| *id).collect()
     };
-    let first = of_kinds(&[Kind::Applied, Kind::Part]);
+    let first = of_kinds(&[Placement::InStep, Placement::PartialResult]);
     let changed = first.iter().filter_map(|id| local_head(&p.rules[id.index()])).collect();
-    walk::triggered_by(p, &of_kinds(&[Kind::Partition]), changed).into_iter().chain(first).collect()
+    walk::triggered_by(p, &of_kinds(&[Placement::Partition]), changed).into_iter().chain(first).collect()
 }
 
 /// A crash between a decision and its application must not keep half of a tick.
@@ -128,7 +137,7 @@ pub(super) fn without_machine(p: &Protocol, role: RoleId) -> Result<(), Box<Refu
 
 fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     let r = p.role(role);
-    if d.shared.is_empty() && d.parts.is_empty() {
+    if d.at_sequencer.is_empty() && d.aggregates.is_empty() {
         return Err(refuse(
             "partial",
             "needless",
@@ -189,7 +198,7 @@ fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     let read = |rel: RelId| walk::readers(p, rel).iter().any(|id| p.rules[id.index()].role == role);
     let mut inputs = (0..p.relations.len() as u32).map(RelId).filter(|i| p.relation(*i).role == Some(role));
     if !inputs.any(|i| is_input(p.relation(i)) && d.routings.0.contains_key(&i) && read(i)) {
-        let place = d.pulled.map_or(r.place, |(_, place)| place);
+        let place = d.keyed_writer.map_or(r.place, |(_, place)| place);
         return Err(refuse(
             "partial",
             "independent",
@@ -207,9 +216,11 @@ fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
 fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let head = match scope.rule {
-            Some((id, _)) if !matches!(d.kinds[&id], Kind::Sequencer | Kind::Sealed) => continue,
+            Some((id, _)) if !matches!(d.placements[&id], Placement::Sequencer | Placement::Sealed) => {
+                continue;
+            }
             Some((_, rule)) => local_head(rule),
-            None => scope.writes.filter(|w| d.shared.contains(w)),
+            None => scope.writes.filter(|w| d.at_sequencer.contains(w)),
         };
         if scope.rule.is_none() && head.is_none() {
             continue;
@@ -230,11 +241,14 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                 "let the sequencer's rules read inputs, parameters and the role's instances alone",
             ));
         }
-        if scope.rule.is_some_and(|(id, _)| d.kinds[&id] == Kind::Sealed) {
+        if scope.rule.is_some_and(|(id, _)| d.placements[&id] == Placement::Sealed) {
             continue;
         }
-        let foreign =
-            scope.closure.reads.iter().find(|r| !d.shared.contains(&r.rel) && !uses.same.contains(&r.rel));
+        let foreign = scope
+            .closure
+            .reads
+            .iter()
+            .find(|r| !d.at_sequencer.contains(&r.rel) && !uses.same.contains(&r.rel));
         if let Some(read) = foreign {
             let head = head.map_or("this", |h| p.relation(h).name.as_str());
             if !matches!(d.routings.0.get(&read.rel), Some(Routing::By(_) | Routing::To(_))) {
@@ -268,10 +282,10 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
     // Refuse an input that carries the key but writes shared state, since it would freeze all partitions each time.
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
-        if d.kinds[&id] != Kind::Applied {
+        if d.placements[&id] != Placement::InStep {
             continue;
         }
-        let mut closure = Closure::of_rule(p, rule, &d.known);
+        let mut closure = Closure::of_rule(p, rule, &d.dependencies);
         let mut keyed: Vec<(RelId, Vec<Term>)> =
             closure.reads.iter().map(|r| (r.rel, r.columns.clone())).collect();
         if let (Some(head), Some(columns)) =
@@ -285,11 +299,13 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
             let names =
                 p.relation(rel).columns.iter().map(|c| c.name.as_str()).zip(columns).collect::<Vec<_>>();
             let key = closure.over(e, &names);
-            for read in reads.iter().filter(|r| d.shared.contains(&r.rel) && is_input(p.relation(r.rel))) {
+            for read in
+                reads.iter().filter(|r| d.at_sequencer.contains(&r.rel) && is_input(p.relation(r.rel)))
+            {
                 if closure.determines(&read.columns, key) {
                     let writes = |s: &&crate::cohash::uses::Scope<'_>| {
                         s.closure.reads.iter().any(|r| r.rel == read.rel)
-                            && s.writes.is_some_and(|w| d.shared.contains(&w))
+                            && s.writes.is_some_and(|w| d.at_sequencer.contains(&w))
                     };
                     let place = uses.scopes.iter().find(writes).map_or(rule.place, |s| s.place);
                     let name = &p.relation(read.rel).name;
@@ -314,7 +330,7 @@ fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refu
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
         let is_deferred = matches!(rule.head, Head::Next { .. } | Head::Delete { .. });
-        if d.kinds[&id] == Kind::Sequencer && is_deferred && !only_replaces(p, rule, d) {
+        if d.placements[&id] == Placement::Sequencer && is_deferred && !only_replaces(p, rule, d) {
             return Err(refuse(
                 "partial",
                 "deferred",
@@ -329,14 +345,14 @@ fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refu
     for rel in uses.own() {
         let relation = p.relation(rel);
         let RelationKind::Timer(timer) = &relation.kind else { continue };
-        if d.shared.contains(&rel) {
+        if d.at_sequencer.contains(&rel) {
             let read = uses.scopes.iter().any(|s| {
                 s.closure.reads.iter().any(|r| r.rel == rel)
-                    && s.rule.is_some_and(|(id, _)| d.kinds[&id] != Kind::Sequencer)
+                    && s.rule.is_some_and(|(id, _)| d.placements[&id] != Placement::Sequencer)
             });
             let backs_off = matches!(timer.schedule, Schedule::Every { to: Some(_), .. });
-            let can_wait = timer.rows.is_empty() && !backs_off && d.stepped.contains(&rel);
-            if (read || d.leads.contains(&rel)) && !can_wait {
+            let can_wait = timer.rows.is_empty() && !backs_off && d.queued_inputs.contains(&rel);
+            if (read || d.affects_partitions.contains(&rel)) && !can_wait {
                 return Err(refuse(
                     "partial",
                     "timer",
@@ -370,13 +386,13 @@ fn only_replaces(p: &Protocol, rule: &Rule, d: &Division) -> bool {
     let is_view = |id: &RuleId| head(id).relation().is_some_and(|h| p.relation(h).kind == RelationKind::View);
     p.relation(rel).is_table()
         && walk::triggered_by(p, &own, BTreeSet::from([rel])).iter().all(is_view)
-        && (!d.copied.contains(&rel)
+        && (!d.copied_state.contains(&rel)
             || walk::writers(p, rel).iter().all(|id| matches!(head(id), Head::Next { .. })))
 }
 
 /// Checks that the sequencer's state that partitions read is in tables, and is read only by rules with an event.
 fn replicated(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
-    for rel in &d.copied {
+    for rel in &d.copied_state {
         let relation = p.relation(*rel);
         let read = uses
             .scopes
@@ -397,16 +413,16 @@ fn replicated(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Ref
         }
     }
     for scope in &uses.scopes {
-        let kind = scope.rule.map(|(id, _)| d.kinds[&id]);
-        if matches!(kind, Some(Kind::Sequencer | Kind::Sealed))
-            || scope.rule.is_none() && scope.writes.is_some_and(|w| d.shared.contains(&w))
+        let kind = scope.rule.map(|(id, _)| d.placements[&id]);
+        if matches!(kind, Some(Placement::Sequencer | Placement::Sealed))
+            || scope.rule.is_none() && scope.writes.is_some_and(|w| d.at_sequencer.contains(&w))
         {
             continue;
         }
-        if driven(p, scope) {
+        if is_driven(p, scope) {
             continue;
         }
-        if let Some(read) = scope.closure.reads.iter().find(|r| d.shared.contains(&r.rel)) {
+        if let Some(read) = scope.closure.reads.iter().find(|r| d.at_sequencer.contains(&r.rel)) {
             return Err(refuse(
                 "partial",
                 "view",
@@ -433,19 +449,21 @@ fn applied(
 ) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
-        if matches!(d.kinds[&id], Kind::Applied | Kind::Part) {
+        if matches!(d.placements[&id], Placement::InStep | Placement::PartialResult) {
             // A row is in one partition, but its absence holds in all others.
             let keyed = scope
                 .closure
                 .reads
                 .iter()
-                .filter(|r| !d.shared.contains(&r.rel) && !uses.same.contains(&r.rel));
+                .filter(|r| !d.at_sequencer.contains(&r.rel) && !uses.same.contains(&r.rel));
             let keyed: Vec<_> = keyed.collect();
             // A row that all partitions have must not be counted in a sum, or cause a deletion.
-            let counted =
-                |rel: RelId| (d.kinds[&id] == Kind::Part || scope.deletes()) && everywhere.contains(&rel);
+            let counted = |rel: RelId| {
+                (d.placements[&id] == Placement::PartialResult || scope.deletes())
+                    && everywhere.contains(&rel)
+            };
             let lies = keyed.iter().any(|r| r.mode == Mode::Positive && !counted(r.rel));
-            if keyed.is_empty() && d.kinds[&id] == Kind::Part {
+            if keyed.is_empty() && d.placements[&id] == Placement::PartialResult {
                 return Err(refuse(
                     "partial",
                     "outputs",
@@ -472,9 +490,11 @@ fn applied(
             }
         }
         // These bodies are rebuilt, and their atoms are then evaluated in a different order.
-        let rebuilt = match d.kinds[&id] {
-            Kind::Applied | Kind::Part => rule.body.iter().any(|l| fires(l, &d.copied)),
-            kind => kind == Kind::Sealed,
+        let rebuilt = match d.placements[&id] {
+            Placement::InStep | Placement::PartialResult => {
+                rule.body.iter().any(|l| fires(l, &d.copied_state))
+            }
+            kind => kind == Placement::Sealed,
         };
         let reads =
             |l: &Literal| matches!(l, Literal::NewJoin(..)) || matches!(l, Literal::Atom(a) if !a.negated);
@@ -495,9 +515,9 @@ fn applied(
         // a `new (..)` counts, including look-ups.
         let edges = scope.closure.reads.iter().filter(|r| r.version == Version::New || r.named.is_some());
         let (shared, own): (Vec<_>, Vec<_>) =
-            edges.filter(|r| !uses.same.contains(&r.rel)).partition(|r| d.shared.contains(&r.rel));
+            edges.filter(|r| !uses.same.contains(&r.rel)).partition(|r| d.at_sequencer.contains(&r.rel));
         if let Some(read) = shared.first()
-            && d.kinds[&id] != Kind::Sequencer
+            && d.placements[&id] != Placement::Sequencer
             && (!own.is_empty() || !shared.iter().any(|r| r.drives(p)))
         {
             return Err(refuse(
@@ -513,14 +533,12 @@ fn applied(
                 "write two rules: one with `new` of the keyed state, which compares it with the rest, and one the other way round",
             ));
         }
-        if d.kinds[&id] != Kind::Applied {
+        if d.placements[&id] != Placement::InStep {
             continue;
         }
-        if let Some(read) =
-            scope.closure.reads.iter().find(|r| {
-                r.mode == Mode::Negated && d.shared.contains(&r.rel) && p.relation(r.rel).is_event()
-            })
-        {
+        if let Some(read) = scope.closure.reads.iter().find(|r| {
+            r.mode == Mode::Negated && d.at_sequencer.contains(&r.rel) && p.relation(r.rel).is_event()
+        }) {
             return Err(refuse(
                 "partial",
                 "negated",
@@ -539,8 +557,8 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     let names = |rels: &mut dyn Iterator<Item = &RelId>| {
         rels.map(|r| format!("`{}`", p.relation(*r).name)).collect::<Vec<_>>().join(", ")
     };
-    let rules = |kind: Kind| -> Vec<RuleId> {
-        d.kinds.iter().filter(|(_, k)| **k == kind).map(|(id, _)| *id).collect()
+    let rules = |kind: Placement| -> Vec<RuleId> {
+        d.placements.iter().filter(|(_, k)| **k == kind).map(|(id, _)| *id).collect()
     };
     let item = |rewrite: &'static str, name: &'static str| Item { rewrite, name };
     let mut established = vec![
@@ -548,30 +566,30 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
             item: item("partial", "independent"),
             because: format!(
                 "the sequencer holds {}, and reads nothing that is stored in partitions",
-                names(&mut d.shared.iter())
+                names(&mut d.at_sequencer.iter())
             ),
-            rules: rules(Kind::Sequencer),
+            rules: rules(Placement::Sequencer),
         },
         Evidence {
             item: item("partial", "replicated"),
             because: format!(
                 "partitions read {}, which {}, and never change it",
-                names(&mut d.copied.iter()),
-                if d.copied.iter().any(|rel| is_switched(p, *rel)) {
+                names(&mut d.copied_state.iter()),
+                if d.copied_state.iter().any(|rel| is_switched(p, *rel)) {
                     "changes in steps"
                 } else {
                     "only grows"
                 }
             ),
-            rules: rules(Kind::Partition),
+            rules: rules(Placement::Partition),
         },
         Evidence {
             item: item("partial", "outputs"),
             because: format!(
                 "on {} each partition updates its own rows; only `forget` affects durable state",
-                names(&mut d.seen.iter())
+                names(&mut d.forwarded_events.iter())
             ),
-            rules: rules(Kind::Applied),
+            rules: rules(Placement::InStep),
         },
         Evidence {
             item: item("partial", "fate"),
@@ -583,25 +601,25 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     ];
     // Omit evidence about empty sets.
     established.retain(|e| match e.item.name {
-        "replicated" => !d.copied.is_empty(),
-        "outputs" => !d.seen.is_empty(),
+        "replicated" => !d.copied_state.is_empty(),
+        "outputs" => !d.forwarded_events.is_empty(),
         _ => true,
     });
-    if d.shared.iter().any(|rel| is_switched(p, *rel)) {
+    if d.at_sequencer.iter().any(|rel| is_switched(p, *rel)) {
         established.push(Evidence {
             item: item("partial", "switched"),
             because: "no rule fires in the tick in which a `<+` of the sequencer takes effect".into(),
             rules: Vec::new(),
         });
     }
-    if !d.parts.is_empty() {
+    if !d.aggregates.is_empty() {
         established.push(Evidence {
             item: item("sealing", "aggregate"),
             because: format!(
                 "{} combined from the partial results of all partitions before anything is sent",
-                names(&mut d.parts.iter())
+                names(&mut d.aggregates.iter())
             ),
-            rules: rules(Kind::Part).into_iter().chain(rules(Kind::Sealed)).collect(),
+            rules: rules(Placement::PartialResult).into_iter().chain(rules(Placement::Sealed)).collect(),
         });
     }
     if !d.totals.partial.is_empty() {
@@ -614,7 +632,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
             rules: Vec::new(),
         });
     }
-    let timers = Vec::from_iter(d.stepped.iter().filter(|rel| !is_input(p.relation(**rel))));
+    let timers = Vec::from_iter(d.queued_inputs.iter().filter(|rel| !is_input(p.relation(**rel))));
     if !timers.is_empty() {
         established.push(Evidence {
             item: item("partial", "timed-step"),
@@ -630,7 +648,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     let mut assumptions: Vec<Assumption> = std::mem::take(&mut inner.assumptions);
     // Whether a sum overflows depends on how its terms are grouped.
     let ranges = std::cell::LazyCell::new(|| Ranges::strict(p));
-    for rel in &d.parts - &d.totals.combined {
+    for rel in &d.aggregates - &d.totals.combined {
         let is_sum = |hole: &Hole| matches!(hole, Hole::Aggregate(a) if a.function == AggregateFn::Sum);
         let sums = |id: RuleId, at: usize| head_exprs(&p.rules[id.index()].head)[at].holes.iter().any(is_sum);
         let is_added = |at: &usize| match accumulated(p, rel) {
@@ -644,7 +662,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     assumptions.sort();
     let inputs: Vec<String> =
         Routings(d.routings.0.clone()).inputs(p).into_iter().map(|(n, t)| format!("{n} {t}")).collect();
-    let sealing = if d.parts.is_empty() { "" } else { " with sealing" };
+    let sealing = if d.aggregates.is_empty() { "" } else { " with sealing" };
     let shares = d.totals.partial.iter().filter_map(|total| {
         Some((p.relation(*total).name.clone(), Reconstruction::Shares(accumulated(p, *total)?)))
     });

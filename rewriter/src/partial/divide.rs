@@ -1,4 +1,18 @@
-//! Assigns a role's relations and rules to the sequencer or the partitions, and finds those that connect the two.
+//! Decides which relations and rules of a role go to the sequencer, and which stay in the partitions.
+//!
+//! [`super`] describes the rewrite. A relation is *keyed* if the partition key gives it a routing, so that each of its rows
+//! belongs to one partition. The sequencer is one node that holds the other state. It changes that state in *steps*: it
+//! freezes the partitions, runs its rules, and sends the results to all partitions, which apply them.
+//!
+//! [`Division::of`] works in four stages:
+//!
+//! 1. Set aside the aggregates over all keys. Each partition computes a partial result, which the sequencer combines.
+//! 2. Give the sequencer each relation that needs a routing and has none, and the inputs and unkeyed relations from which
+//!    it is derived. Infer the routings again without those relations, and repeat until nothing is added.
+//! 3. Give each rule a [`Placement`], by what the rule reads and writes.
+//! 4. Find what a step must send to the partitions, and the inputs that must wait for a step.
+//!
+//! This file refuses nothing. `check.rs` and `sealing.rs` decide whether the division is sound.
 
 use super::totals::Totals;
 use crate::analysis::walk;
@@ -12,80 +26,89 @@ use anabranch_lang::ir::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where a rule runs.
+/// Where and when a rule runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    /// At the sequencer: it reads and writes nothing with the key.
+pub enum Placement {
+    /// At the sequencer. The rule reads and writes no keyed relation.
     Sequencer,
-    /// At the partitions, on their own events, while they are not frozen.
+    /// In each partition, on the partition's own events, while it is not frozen.
     Partition,
-    /// At the partitions, when they apply a step. An event of the sequencer triggers the rule.
-    Applied,
-    /// Like `Applied`, but derives a partition's partial result of an aggregate over all keys.
-    Part,
-    /// At the sequencer, when the partial results of all partitions have arrived.
+    /// In each partition, when the partition applies a step. An event of the sequencer triggers the rule.
+    InStep,
+    /// Like `InStep`, but the rule derives the partition's partial result of an aggregate over all keys.
+    PartialResult,
+    /// At the sequencer, once the partial results of all partitions have arrived.
     Sealed,
 }
 
 /// How a role is divided between the sequencer and the partitions.
 pub struct Division {
-    /// Relations of the sequencer.
-    pub shared: BTreeSet<RelId>,
-    /// The first keyed input that was assigned to the sequencer because it writes shared state, and the location of
-    /// that write.
-    pub pulled: Option<(RelId, Place)>,
-    /// Each rule's kind.
-    pub kinds: BTreeMap<RuleId, Kind>,
-    /// Aggregates over all keys: events, totals, and what is derived from totals.
-    pub parts: BTreeSet<RelId>,
-    /// Which of these are totals, or derived from them.
+    /// The relations that the sequencer holds.
+    pub at_sequencer: BTreeSet<RelId>,
+    /// The first input that is keyed, but went to the sequencer because it writes the sequencer's state; and the rule
+    /// that writes.
+    pub keyed_writer: Option<(RelId, Place)>,
+    /// The placement of each of the role's rules.
+    pub placements: BTreeMap<RuleId, Placement>,
+    /// The aggregates over all keys: aggregated events, totals, and the relations that are derived from totals.
+    pub aggregates: BTreeSet<RelId>,
+    /// The totals among the `aggregates`, and the relations that depend on them.
     pub totals: Totals,
-    /// State of the sequencer that partitions read.
-    pub copied: BTreeSet<RelId>,
-    /// Events of the sequencer that partitions see.
-    pub seen: BTreeSet<RelId>,
-    /// All relations of the sequencer that may affect partitions, directly or indirectly.
-    pub leads: BTreeSet<RelId>,
-    /// Inputs and timers of the sequencer that may affect partitions, and so wait for a step.
-    pub stepped: BTreeSet<RelId>,
-    /// Routings of the partitions' relations.
+    /// The sequencer's tables and views that rules of the partitions read. Each partition keeps a copy.
+    pub copied_state: BTreeSet<RelId>,
+    /// The sequencer's events that rules of the partitions read. Each step sends them to all partitions.
+    pub forwarded_events: BTreeSet<RelId>,
+    /// The sequencer's relations that may affect the partitions, directly or through other rules.
+    pub affects_partitions: BTreeSet<RelId>,
+    /// The inputs and timers among `affects_partitions`. The sequencer queues them until the next step.
+    pub queued_inputs: BTreeSet<RelId>,
+    /// The routings of the partitions' relations.
     pub routings: Routings,
-    /// See [`Proposal::typed`].
-    pub typed: Routings,
-    /// The dependencies of the original protocol.
-    pub known: Dependencies,
+    /// The routings that are written into the protocol with explicit types: see [`Proposal::typed`].
+    pub typed_routings: Routings,
+    /// The equations that hold in every row of a relation of the original protocol.
+    pub dependencies: Dependencies,
 }
 
 impl Division {
-    /// Divides a role by a key, with or without [`Totals`]. `None`: no relation has the key.
+    /// Divides a role by a key. Without `with_totals`, [`Totals`] count as ordinary state. Returns `None` if no relation
+    /// has the key.
     pub fn of(p: &Protocol, role: RoleId, key: &Key, with_totals: bool) -> Option<Division> {
-        let mut pulled = None;
-        let known = Dependencies::of(p);
-        let mut uses = Uses::of_part(p, role, &known);
+        let mut keyed_writer = None;
+        let dependencies = Dependencies::of(p);
+        let mut uses = Uses::of_part(p, role, &dependencies);
         let start = Start::of(p, &uses, key)?;
         let routings = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(())).0.routings;
-        let mut parts: BTreeSet<RelId> = p.rules_of(role).filter_map(|(_, r)| part(p, r)).collect();
+        // Stage 1: the aggregates over all keys.
+        let mut aggregates: BTreeSet<RelId> =
+            p.rules_of(role).filter_map(|(_, r)| aggregated_event(p, r)).collect();
         let totals = if with_totals { Totals::of(&uses, &routings) } else { Totals::default() };
-        parts.retain(|r| !routings.0.contains_key(r) && !totals.feeding.contains(r));
-        parts.extend(&totals.partial | &totals.combined);
-        let mut shared = &totals.asking - &parts;
+        aggregates.retain(|r| !routings.0.contains_key(r) && !totals.feeding.contains(r));
+        aggregates.extend(&totals.partial | &totals.combined);
+        // Stage 2: the sequencer's relations.
+        let mut at_sequencer = &totals.asking - &aggregates;
         let Proposal { routings, typed } = loop {
-            let masked = mask(p, role, &shared, &parts, &totals, &BTreeMap::new());
-            let mut uses = Uses::of_part(&masked, role, &known);
+            let masked = without_sequencer(p, role, &at_sequencer, &aggregates, &totals, &BTreeMap::new());
+            let mut uses = Uses::of_part(&masked, role, &dependencies);
             let Some(start) = Start::of(&masked, &uses, key) else { break Proposal::default() };
             let (Proposal { routings, typed }, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
-            let before = shared.len();
-            let open = uses.needs.keys().filter(|r| !routings.0.contains_key(r) && !parts.contains(r));
-            // An aggregate over the keys does not become state of the sequencer.
-            shared.extend(open.copied());
+            let before = at_sequencer.len();
+            let unrouted =
+                uses.needs.keys().filter(|r| !routings.0.contains_key(r) && !aggregates.contains(r));
+            at_sequencer.extend(unrouted.copied());
+            // A rule that writes the sequencer's state runs there, so its inputs and unkeyed reads move too.
             for (_, rule) in p.rules_of(role) {
-                if local_head(rule).is_some_and(|h| shared.contains(&h)) {
-                    for read in crate::analysis::walk::mentions(rule) {
+                if local_head(rule).is_some_and(|h| at_sequencer.contains(&h)) {
+                    for read in walk::mentions(rule) {
                         let relation = p.relation(read.rel);
                         let keyed = routings.0.contains_key(&read.rel);
-                        let follows = relation.role == Some(role) && (is_input(relation) || !keyed);
-                        if follows && !uses.same.contains(&read.rel) && shared.insert(read.rel) && keyed {
-                            pulled.get_or_insert((read.rel, rule.place));
+                        let moves_too = relation.role == Some(role) && (is_input(relation) || !keyed);
+                        if moves_too
+                            && !uses.same.contains(&read.rel)
+                            && at_sequencer.insert(read.rel)
+                            && keyed
+                        {
+                            keyed_writer.get_or_insert((read.rel, rule.place));
                         }
                     }
                 }
@@ -93,167 +116,175 @@ impl Division {
             // A view over only the sequencer's state belongs to the sequencer, even if no rule reads it.
             for view in p.rules_of(role).filter_map(|(_, rule)| local_head(rule)) {
                 let rules = p.rules_of(role).filter(|(_, rule)| local_head(rule) == Some(view));
-                let reads: Vec<_> =
-                    rules.flat_map(|(_, rule)| crate::analysis::walk::mentions(rule)).collect();
-                let unread =
-                    crate::analysis::walk::readers(p, view).is_empty() && !routings.0.contains_key(&view);
+                let reads: Vec<_> = rules.flat_map(|(_, rule)| walk::mentions(rule)).collect();
+                let unread = walk::readers(p, view).is_empty() && !routings.0.contains_key(&view);
                 if p.relation(view).kind == RelationKind::View
                     && unread
                     && !reads.is_empty()
-                    && reads.iter().all(|read| shared.contains(&read.rel))
+                    && reads.iter().all(|read| at_sequencer.contains(&read.rel))
                 {
-                    shared.insert(view);
+                    at_sequencer.insert(view);
                 }
             }
-            shared.retain(|r| p.relation(*r).role == Some(role) && !parts.contains(r));
-            if shared.len() == before {
+            at_sequencer.retain(|r| p.relation(*r).role == Some(role) && !aggregates.contains(r));
+            if at_sequencer.len() == before {
                 break Proposal { routings, typed };
             }
         };
-        // An aggregate can be sealed only if an event of the sequencer triggers it.
+        // Partial results are gathered only in a step. An aggregated event that no step triggers goes to the sequencer.
         let is_total = |r: &RelId| totals.partial.contains(r) || totals.combined.contains(r);
-        let (sealed, open) = parts.into_iter().partition(|r| is_total(r) || behind(p, role, *r, &shared));
-        let parts: BTreeSet<RelId> = sealed;
-        let open: BTreeSet<RelId> = open;
-        shared.extend(open);
-        let mut d = Division {
-            shared,
-            pulled,
-            kinds: BTreeMap::new(),
-            parts,
+        let (aggregates, ungathered): (BTreeSet<RelId>, BTreeSet<RelId>) =
+            aggregates.into_iter().partition(|r| is_total(r) || is_triggered_by(p, role, *r, &at_sequencer));
+        at_sequencer.extend(ungathered);
+        let mut division = Division {
+            at_sequencer,
+            keyed_writer,
+            placements: BTreeMap::new(),
+            aggregates,
             totals,
-            copied: BTreeSet::new(),
-            seen: BTreeSet::new(),
-            leads: BTreeSet::new(),
-            stepped: BTreeSet::new(),
+            copied_state: BTreeSet::new(),
+            forwarded_events: BTreeSet::new(),
+            affects_partitions: BTreeSet::new(),
+            queued_inputs: BTreeSet::new(),
             routings,
-            typed,
-            known,
+            typed_routings: typed,
+            dependencies,
         };
-        d.routings.0.retain(|r, _| !d.shared.contains(r) && !d.parts.contains(r));
-        let uses = Uses::of_part(p, role, &d.known);
-        d.kinds(&uses);
-        d.crossing(&uses);
-        Some(d)
+        division
+            .routings
+            .0
+            .retain(|r, _| !division.at_sequencer.contains(r) && !division.aggregates.contains(r));
+        let uses = Uses::of_part(p, role, &division.dependencies);
+        division.place_rules(&uses);
+        division.find_crossings(&uses);
+        Some(division)
     }
 
-    fn kinds(&mut self, uses: &Uses<'_>) {
+    /// Stage 3: fills `placements`. Relations that are the same in every partition (`uses.same`) do not count as reads.
+    fn place_rules(&mut self, uses: &Uses<'_>) {
         let p = uses.p;
         for scope in &uses.scopes {
             let Some((id, rule)) = scope.rule else { continue };
             let reads: Vec<&Read> =
                 scope.closure.reads.iter().filter(|r| !uses.same.contains(&r.rel)).collect();
-            let shared = reads.iter().any(|r| self.shared.contains(&r.rel));
-            let driven = reads.iter().any(|r| self.shared.contains(&r.rel) && r.drives(p));
-            let keyed = reads.iter().any(|r| !self.shared.contains(&r.rel) && !self.parts.contains(&r.rel));
-            let sealed = reads.iter().any(|r| self.parts.contains(&r.rel));
+            let is_at_sequencer = |read: &Read| self.at_sequencer.contains(&read.rel);
+            let reads_sequencer = reads.iter().any(|r| is_at_sequencer(r));
+            let is_triggered_by_step = reads.iter().any(|r| is_at_sequencer(r) && r.drives(p));
+            let reads_keyed = reads.iter().any(|r| !is_at_sequencer(r) && !self.aggregates.contains(&r.rel));
+            let reads_aggregate = reads.iter().any(|r| self.aggregates.contains(&r.rel));
             let head = local_head(rule);
-            let kind = match head {
-                Some(h) if self.totals.is_local(h) && driven => Kind::Applied,
-                Some(h) if self.totals.is_local(h) => Kind::Partition,
-                Some(h) if self.totals.combined.contains(&h) => Kind::Sealed,
-                _ if sealed => Kind::Sealed,
-                Some(h) if self.parts.contains(&h) => Kind::Part,
-                Some(h) if self.shared.contains(&h) => Kind::Sequencer,
-                _ if driven && (keyed || head.is_some()) => Kind::Applied,
-                None if shared && !keyed => Kind::Sequencer,
-                _ => Kind::Partition,
+            let placement = match head {
+                Some(h) if self.totals.is_local(h) && is_triggered_by_step => Placement::InStep,
+                Some(h) if self.totals.is_local(h) => Placement::Partition,
+                Some(h) if self.totals.combined.contains(&h) => Placement::Sealed,
+                _ if reads_aggregate => Placement::Sealed,
+                Some(h) if self.aggregates.contains(&h) => Placement::PartialResult,
+                Some(h) if self.at_sequencer.contains(&h) => Placement::Sequencer,
+                _ if is_triggered_by_step && (reads_keyed || head.is_some()) => Placement::InStep,
+                None if reads_sequencer && !reads_keyed => Placement::Sequencer,
+                _ => Placement::Partition,
             };
-            self.kinds.insert(id, kind);
+            self.placements.insert(id, placement);
         }
     }
 
-    /// Finds the sequencer's relations that partitions read, and the inputs that lead to them.
-    fn crossing(&mut self, uses: &Uses<'_>) {
+    /// Stage 4: finds the sequencer's relations that partitions read, and the relations that those are derived from.
+    fn find_crossings(&mut self, uses: &Uses<'_>) {
         let p = uses.p;
-        let mut leads: BTreeSet<RelId> = BTreeSet::new();
+        let mut affects_partitions: BTreeSet<RelId> = BTreeSet::new();
         for scope in &uses.scopes {
             let Some((id, _)) = scope.rule else { continue };
-            let kind = self.kinds[&id];
-            for read in scope.closure.reads.iter().filter(|r| self.shared.contains(&r.rel)) {
-                match kind {
-                    Kind::Sequencer => continue,
-                    Kind::Sealed => {}
+            let placement = self.placements[&id];
+            for read in scope.closure.reads.iter().filter(|r| self.at_sequencer.contains(&r.rel)) {
+                match placement {
+                    Placement::Sequencer => continue,
+                    Placement::Sealed => {}
                     _ if p.relation(read.rel).is_event() => {
-                        self.seen.insert(read.rel);
+                        self.forwarded_events.insert(read.rel);
                     }
                     _ => {
-                        self.copied.insert(read.rel);
+                        self.copied_state.insert(read.rel);
                     }
                 }
-                // Sealed rules read state as well, which does not make its writers steps.
-                if kind != Kind::Sealed || read.drives(p) {
-                    leads.insert(read.rel);
+                // A sealed rule runs at the sequencer, so only its trigger needs a step, and not the state that it reads.
+                if placement != Placement::Sealed || read.drives(p) {
+                    affects_partitions.insert(read.rel);
                 }
             }
         }
         loop {
-            let before = leads.len();
-            let led: Vec<&Scope<'_>> =
-                uses.scopes.iter().filter(|s| s.writes.is_some_and(|w| leads.contains(&w))).collect();
-            for scope in led {
-                leads.extend(scope.closure.reads.iter().map(|r| r.rel).filter(|r| self.shared.contains(r)));
+            let before = affects_partitions.len();
+            let writers: Vec<&Scope<'_>> = uses
+                .scopes
+                .iter()
+                .filter(|s| s.writes.is_some_and(|w| affects_partitions.contains(&w)))
+                .collect();
+            for scope in writers {
+                affects_partitions.extend(
+                    scope.closure.reads.iter().map(|r| r.rel).filter(|r| self.at_sequencer.contains(r)),
+                );
             }
-            if leads.len() == before {
+            if affects_partitions.len() == before {
                 break;
             }
         }
-        let waits =
+        let is_input_or_timer =
             |r: &RelId| is_input(p.relation(*r)) || matches!(p.relation(*r).kind, RelationKind::Timer(_));
-        self.stepped = leads.iter().copied().filter(waits).collect();
-        self.leads = leads;
+        self.queued_inputs = affects_partitions.iter().copied().filter(is_input_or_timer).collect();
+        self.affects_partitions = affects_partitions;
     }
 
     /// The role from the partitions' point of view: the sequencer's relations count as replicated.
-    pub fn partitions(&self, p: &Protocol, role: RoleId) -> Protocol {
-        mask(p, role, &self.shared, &self.parts, &self.totals, &self.kinds)
+    pub fn as_seen_by_partitions(&self, p: &Protocol, role: RoleId) -> Protocol {
+        without_sequencer(p, role, &self.at_sequencer, &self.aggregates, &self.totals, &self.placements)
     }
 }
 
-/// The event in which a rule aggregates.
-fn part(p: &Protocol, rule: &Rule) -> Option<RelId> {
+/// A rule's head, if the rule aggregates and the head is a volatile event.
+fn aggregated_event(p: &Protocol, rule: &Rule) -> Option<RelId> {
     let rel = local_head(rule)?;
     let relation = p.relation(rel);
     let event = relation.kind == RelationKind::Event && !relation.durable;
-    (event && crate::analysis::walk::aggregates(rule)).then_some(rel)
+    (event && walk::aggregates(rule)).then_some(rel)
 }
 
-/// Whether an event of the sequencer leads to `rel`, directly or indirectly.
-fn behind(p: &Protocol, role: RoleId, rel: RelId, shared: &BTreeSet<RelId>) -> bool {
-    let mut all = BTreeSet::from([rel]);
+/// Whether `rel` is derived from an event of the sequencer, directly or through other events.
+fn is_triggered_by(p: &Protocol, role: RoleId, rel: RelId, at_sequencer: &BTreeSet<RelId>) -> bool {
+    let mut causes = BTreeSet::from([rel]);
     loop {
-        let before = all.len();
+        let before = causes.len();
         for (_, rule) in p.rules_of(role) {
-            if local_head(rule).is_some_and(|h| all.contains(&h)) {
-                let events = crate::analysis::walk::mentions(rule)
-                    .into_iter()
-                    .filter(|m| p.relation(m.rel).is_event());
-                all.extend(events.map(|m| m.rel));
+            if local_head(rule).is_some_and(|h| causes.contains(&h)) {
+                let events = walk::mentions(rule).into_iter().filter(|m| p.relation(m.rel).is_event());
+                causes.extend(events.map(|m| m.rel));
             }
         }
-        if all.len() == before {
-            return all.iter().any(|r| shared.contains(r));
+        if causes.len() == before {
+            return causes.iter().any(|r| at_sequencer.contains(r));
         }
     }
 }
 
-fn mask(
+/// A copy of the protocol on which co-hashing can analyse the partitions alone. The sequencer's relations and the
+/// aggregates count as replicated, and no rule writes them. `placements` is empty while they are not known.
+fn without_sequencer(
     p: &Protocol,
     role: RoleId,
-    shared: &BTreeSet<RelId>,
-    parts: &BTreeSet<RelId>,
+    at_sequencer: &BTreeSet<RelId>,
+    aggregates: &BTreeSet<RelId>,
     totals: &Totals,
-    kinds: &BTreeMap<RuleId, Kind>,
+    placements: &BTreeMap<RuleId, Placement>,
 ) -> Protocol {
     let mut out = p.clone();
-    for rel in shared.iter().chain(parts).chain(&totals.feeding) {
+    for rel in at_sequencer.iter().chain(aggregates).chain(&totals.feeding) {
         out.relations[rel.index()].replicated = true;
     }
     for (i, rule) in out.rules.iter_mut().enumerate().filter(|(_, r)| r.role == role) {
         let head = local_head(rule);
-        match kinds.get(&RuleId(i as u32)) {
+        match placements.get(&RuleId(i as u32)) {
             _ if head.is_some_and(|h| totals.is_local(h)) => {
-                // A view is read in all partitions at once, so each of its rows must be in only one.
+                // All partitions contribute to a total, so each match of its view must be in only one. With `start` as
+                // its event, co-hashing checks the rule for that.
                 if !walk::is_driven(p, rule) {
                     let (rel, place) = (p.role(role).start, rule.place);
                     let args = vec![Pattern::Wild(place)];
@@ -266,16 +297,18 @@ fn mask(
                         place,
                     }));
                 }
-                behead(rule);
+                remove_head(rule);
             }
-            Some(Kind::Sequencer | Kind::Sealed) => crate::cohash::near::blank(rule),
-            Some(Kind::Part) => behead(rule),
-            Some(Kind::Partition | Kind::Applied) => {}
-            None if head.is_some_and(|h| shared.contains(&h) || parts.contains(&h)) => behead(rule),
+            Some(Placement::Sequencer | Placement::Sealed) => crate::cohash::nearest_key::blank(rule),
+            Some(Placement::PartialResult) => remove_head(rule),
+            Some(Placement::Partition | Placement::InStep) => {}
+            None if head.is_some_and(|h| at_sequencer.contains(&h) || aggregates.contains(&h)) => {
+                remove_head(rule)
+            }
             None => {}
         }
     }
-    for rel in shared {
+    for rel in at_sequencer {
         if let RelationKind::Timer(timer) = &mut out.relations[rel.index()].kind {
             timer.rows.clear();
         }
@@ -284,7 +317,7 @@ fn mask(
 }
 
 /// Removes a rule's head, but keeps its look-ups, which must still be co-located with the body.
-fn behead(rule: &mut Rule) {
+fn remove_head(rule: &mut Rule) {
     let head = std::mem::replace(&mut rule.head, Head::Nothing);
     for e in anabranch_lang::ir::query::head_exprs(&head) {
         if walk::holes(e).iter().any(|hole| matches!(hole, Hole::Lookup { .. })) {
@@ -293,6 +326,7 @@ fn behead(rule: &mut Rule) {
     }
 }
 
+/// The relation that a rule writes within its node; `None` for messages and responses.
 pub(super) fn local_head(rule: &Rule) -> Option<RelId> {
     match &rule.head {
         Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Delete { rel, .. } => Some(*rel),
@@ -304,12 +338,12 @@ pub(super) fn local_head(rule: &Rule) -> Option<RelId> {
     }
 }
 
-/// Whether a read is an edge of state.
-pub(super) fn edge(p: &Protocol, read: &Read) -> bool {
+/// Whether a read is `new` of a table or view, which fires when a row appears.
+pub(super) fn is_state_edge(p: &Protocol, read: &Read) -> bool {
     read.mode == Mode::Positive && read.version == Version::New && !p.relation(read.rel).is_event()
 }
 
-/// Whether a scope is driven by any event.
-pub(super) fn driven(p: &Protocol, scope: &Scope<'_>) -> bool {
+/// Whether an event or a `new` triggers a rule or timer.
+pub(super) fn is_driven(p: &Protocol, scope: &Scope<'_>) -> bool {
     scope.closure.reads.iter().any(|r| r.drives(p))
 }

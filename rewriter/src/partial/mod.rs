@@ -122,17 +122,23 @@ fn partition(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome 
 
 fn divided(p: &Protocol, role: RoleId, key: &str, sequencer: &str, d: Division) -> Outcome {
     // The rules that copy state are not ghost rules, and so may not read a ghost.
-    if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
+    if let Some(ghost) = d
+        .copied_state
+        .iter()
+        .chain(&d.forwarded_events)
+        .chain(&d.aggregates)
+        .find(|rel| p.relation(**rel).ghost)
+    {
         let rest = ghosts::without(p, *ghost, ghosts::SPANS).ok_or_else(|| crossing_ghost(p, *ghost))?;
         let mut done = partition(&rest.protocol, role, key, sequencer)?;
-        done.justification.assumptions.push(rest.said);
+        done.justification.assumptions.push(rest.assumption);
         return Ok(done);
     }
     let mut p = p.clone();
-    let unchecked = ghosts::unchecked(&mut p, &(&d.copied | &d.parts));
+    let unchecked = ghosts::unchecked(&mut p, &(&d.copied_state | &d.aggregates));
     let mut justification = check::check(&p, role, &d)?;
-    let strays = Uses::of_part(&d.partitions(&p, role), role, &d.known).everywhere();
-    justification.assumptions.extend([unchecked, ghosts::unchecked(&mut p, &strays)].concat());
+    let stray_rows = Uses::of_part(&d.as_seen_by_partitions(&p, role), role, &d.dependencies).everywhere();
+    justification.assumptions.extend([unchecked, ghosts::unchecked(&mut p, &stray_rows)].concat());
     let p = &p;
     crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
     let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, &e))?;

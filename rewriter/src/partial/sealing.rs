@@ -1,7 +1,7 @@
 //! The precondition of sealing, and of totals.
 
 use super::check::refuse;
-use super::divide::{Division, Kind, edge, local_head};
+use super::divide::{Division, Placement, is_state_edge, local_head};
 use super::totals::{Write, is_placed};
 use crate::analysis::walk;
 use crate::cohash::uses::Uses;
@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 pub(super) fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
-        match d.kinds[&id] {
-            Kind::Part => part(p, role, id, d)?,
-            Kind::Sealed => {
+        match d.placements[&id] {
+            Placement::PartialResult => part(p, role, id, d)?,
+            Placement::Sealed => {
                 let is_total =
                     |rel: &RelId| d.totals.partial.contains(rel) || d.totals.combined.contains(rel);
                 if let Some(read) =
@@ -43,7 +43,9 @@ pub(super) fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) 
                     Head::Send { .. } | Head::Reply { .. } | Head::Refuse { .. } | Head::Redirect { .. }
                 );
                 let whole = |r: &&Read| {
-                    !d.shared.contains(&r.rel) && !d.parts.contains(&r.rel) && !uses.same.contains(&r.rel)
+                    !d.at_sequencer.contains(&r.rel)
+                        && !d.aggregates.contains(&r.rel)
+                        && !uses.same.contains(&r.rel)
                 };
                 let keyed = scope.closure.reads.iter().find(whole);
                 if let Some(read) = keyed {
@@ -72,7 +74,7 @@ pub(super) fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) 
                         "use the aggregate in what is sent, and nowhere else",
                     ));
                 }
-                let asks = |rel: &RelId| d.shared.contains(rel) || d.totals.combined.contains(rel);
+                let asks = |rel: &RelId| d.at_sequencer.contains(rel) || d.totals.combined.contains(rel);
                 let drives = scope.closure.reads.iter().any(|r| asks(&r.rel) && r.drives(p));
                 if !drives && combined.is_none_or(|head| p.relation(head).is_event()) {
                     return Err(refuse(
@@ -85,8 +87,8 @@ pub(super) fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) 
                         "join the event that asks for it",
                     ));
                 }
-                for read in scope.closure.reads.iter().filter(|r| d.shared.contains(&r.rel)) {
-                    if read.mode == Mode::Lookup || edge(p, read) && read.wild.iter().any(|w| *w) {
+                for read in scope.closure.reads.iter().filter(|r| d.at_sequencer.contains(&r.rel)) {
+                    if read.mode == Mode::Lookup || is_state_edge(p, read) && read.wild.iter().any(|w| *w) {
                         return Err(refuse(
                             "sealing",
                             "lookup",
@@ -112,7 +114,7 @@ pub(super) fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) 
 /// A sealed rule runs in two halves: its atoms over the sequencer's state at the decision, and the rest when the
 /// partial results are complete. In between, only the matches of the first half are stored, and only in memory.
 fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
-    let first = |a: &Atom| p.relation(a.rel).role.is_some() && !d.parts.contains(&a.rel);
+    let first = |a: &Atom| p.relation(a.rel).role.is_some() && !d.aggregates.contains(&a.rel);
     let mut bound = BTreeSet::new();
     for literal in &rule.body {
         let (place, here, help) = match literal {
@@ -186,7 +188,7 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
 }
 
 fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<Refusal>> {
-    let masked = d.partitions(p, role);
+    let masked = d.as_seen_by_partitions(p, role);
     let rule = &p.rules[id.index()];
     aggregates_of(&rule.head).into_iter().try_for_each(|aggregate| combines(&masked, rule, aggregate, d))
 }
@@ -227,10 +229,10 @@ fn combines(masked: &Protocol, rule: &Rule, aggregate: &Aggregate, d: &Division)
     match aggregate.function {
         AggregateFn::Min | AggregateFn::Max => {}
         function @ (AggregateFn::Count | AggregateFn::Sum | AggregateFn::CountDistinct) => {
-            let mut closure = Closure::of_rule(masked, rule, &d.known);
+            let mut closure = Closure::of_rule(masked, rule, &d.dependencies);
             let counted =
                 (function == AggregateFn::CountDistinct).then(|| vec![closure.expr(&aggregate.args[0])]);
-            if !tells_partition(masked, d, &mut closure, counted.as_deref(), &[]) {
+            if !determines_partition(masked, d, &mut closure, counted.as_deref(), &[]) {
                 return apart(
                     "two partitions may count the same value",
                     "count something that determines the key",
@@ -258,7 +260,7 @@ fn combines(masked: &Protocol, rule: &Rule, aggregate: &Aggregate, d: &Division)
 
 /// Whether these terms of a rule, or else its whole match, can occur in only one partition. A row of an event without
 /// the key may be in several. `through` has the events that the recursion has already followed.
-fn tells_partition(
+fn determines_partition(
     p: &Protocol,
     d: &Division,
     closure: &mut Closure<'_>,
@@ -278,14 +280,14 @@ fn tells_partition(
         if relation.kind != RelationKind::Event || through.contains(&read.rel) {
             return false;
         }
-        let mut inner = Closure::of_rule(p, &p.rules[writer.index()], &d.known);
-        let told = inner
+        let mut inner = Closure::of_rule(p, &p.rules[writer.index()], &d.dependencies);
+        let known_terms = inner
             .head
             .iter()
             .zip(&read.columns)
             .filter(|(_, column)| terms.is_none_or(|terms| closure.determines(terms, **column)));
-        let told: Vec<Term> = told.filter_map(|(term, _)| *term).collect();
-        tells_partition(p, d, &mut inner, Some(&told), &[through, &[read.rel]].concat())
+        let known_terms: Vec<Term> = known_terms.filter_map(|(term, _)| *term).collect();
+        determines_partition(p, d, &mut inner, Some(&known_terms), &[through, &[read.rel]].concat())
     })
 }
 
@@ -324,8 +326,10 @@ pub(super) fn totals(
             |read: &&Read| d.totals.partial.contains(&read.rel) || d.totals.combined.contains(&read.rel);
         let accumulates =
             |read: &Read| Some(read.rel) == written && matches!(Write::of(p, rule), Some(Write::Adds(_)));
-        if let Some(read) =
-            reads.iter().filter(is_total).find(|read| d.kinds[&id] != Kind::Sealed && !accumulates(read))
+        if let Some(read) = reads
+            .iter()
+            .filter(is_total)
+            .find(|read| d.placements[&id] != Placement::Sealed && !accumulates(read))
         {
             let message =
                 format!("this would read only one partition's share of `{}`", p.relation(read.rel).name);
@@ -336,9 +340,10 @@ pub(super) fn totals(
         }
         let Some(head) = written.filter(|head| d.totals.is_local(*head)) else { continue };
         let (name, write) = (&p.relation(head).name, Write::of(p, rule));
-        let is_known = |read: &&Read| d.shared.contains(&read.rel) || p.relation(read.rel).role.is_none();
+        let is_known =
+            |read: &&Read| d.at_sequencer.contains(&read.rel) || p.relation(read.rel).role.is_none();
         if write == Some(Write::Resets) {
-            if d.kinds[&id] == Kind::Applied && reads.iter().all(|read| is_known(&read)) {
+            if d.placements[&id] == Placement::InStep && reads.iter().all(|read| is_known(&read)) {
                 continue;
             }
             return wrong(

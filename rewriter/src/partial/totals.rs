@@ -87,18 +87,18 @@ pub fn integer(p: &Protocol, variable: &Relation) -> Option<String> {
 /// The one operation by which a value combines a variable with other terms, if the rule uses that variable in no other way.
 fn operation(rule: &Rule, value: &Expr, variable: &str, is_signed: bool) -> Option<Combination> {
     use Combination::{Max, Min, SaturatingSum, Sum, WrappingSum};
-    fn has_term(e: &syn::Expr, wanted: Combination, variable: &str, is_signed: bool) -> bool {
-        let has = |e: &syn::Expr| has_term(e, wanted, variable, is_signed);
+    fn has_term(e: &syn::Expr, expected: Combination, variable: &str, is_signed: bool) -> bool {
+        let has = |e: &syn::Expr| has_term(e, expected, variable, is_signed);
         match e {
             syn::Expr::Paren(inner) => has(&inner.expr),
-            syn::Expr::Binary(syn::ExprBinary { left, op, right, .. }) if wanted == Sum => match op {
+            syn::Expr::Binary(syn::ExprBinary { left, op, right, .. }) if expected == Sum => match op {
                 syn::BinOp::Add(_) => has(left) || has(right),
                 // An unsigned share could fall below zero although the total does not.
                 syn::BinOp::Sub(_) => is_signed && has(left),
                 _ => false,
             },
             syn::Expr::MethodCall(call) if call.args.len() == 1 => {
-                match (&*call.method.to_string(), wanted) {
+                match (&*call.method.to_string(), expected) {
                     ("max", Max)
                     | ("min", Min)
                     | ("wrapping_add", WrappingSum)
@@ -120,7 +120,7 @@ fn operation(rule: &Rule, value: &Expr, variable: &str, is_signed: bool) -> Opti
     let value = syn::parse2(value.tokens.0.clone()).ok().filter(|_| is_alone)?;
     [Sum, WrappingSum, SaturatingSum, Max, Min]
         .into_iter()
-        .find(|wanted| has_term(&value, *wanted, variable, is_signed))
+        .find(|expected| has_term(&value, *expected, variable, is_signed))
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

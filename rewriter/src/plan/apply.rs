@@ -19,7 +19,7 @@ use std::fmt;
 #[derive(Clone, Debug)]
 pub struct Derivation {
     /// The name of the original protocol.
-    pub base: String,
+    pub original: String,
     /// The steps that were taken.
     pub steps: Vec<Applied>,
     /// The result, under the plan's name.
@@ -81,40 +81,43 @@ pub struct RefusedStep {
 ///
 /// # Errors
 /// The first step that is refused, with the rule that prevents it.
-pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
+pub fn apply(original: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
     let written: Vec<Rewrite> = plan.steps.iter().map(|step| step.rewrite.clone()).collect();
     // The comparison of sharded protocols has no faults, so it would not test the other steps.
     if let Some(step) =
         written.iter().position(|step| matches!(step, Rewrite::Shard(_))).filter(|_| written.len() > 1)
     {
-        let against = Violation::new("whole", base.place, "`shard` must be the only step of its plan")
+        let against = Violation::new("whole", original.place, "`shard` must be the only step of its plan")
             .help("remove the other steps: more shards gain more than they would");
         return Err(RefusedStep { step, text: None, refusal: against.refuse(shard::NAME) });
     }
-    let (steps, mut protocol) = in_turn(base, &written).or_else(|stuck| {
-        let hoists = hoists(base, &written[..=stuck.step]);
+    let (steps, mut protocol) = apply_in_order(original, &written).or_else(|stuck| {
+        let hoists = hoists(original, &written[..=stuck.step]);
         let all = [&hoists[..], &written].concat();
-        match (!hoists.is_empty()).then(|| in_turn(base, &all)) {
+        match (!hoists.is_empty()).then(|| apply_in_order(original, &all)) {
             Some(Ok(done)) => Ok(done),
             Some(Err(later))
                 if later.step > stuck.step + hoists.len() || stuck.refusal.item.name == "block" =>
             {
-                let later = in_source(base, &all, later);
+                let later = in_source(original, &all, later);
                 Err(RefusedStep { step: later.step.saturating_sub(hoists.len()).max(stuck.step), ..later })
             }
-            _ => Err(in_source(base, &written, stuck)),
+            _ => Err(in_source(original, &written, stuck)),
         }
     })?;
     protocol.name.clone_from(&plan.name);
-    Ok(Derivation { base: base.name.clone(), steps, protocol })
+    Ok(Derivation { original: original.name.clone(), steps, protocol })
 }
 
-fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Protocol), RefusedStep> {
-    let mut protocol = base.clone();
+fn apply_in_order(
+    original: &Protocol,
+    rewrites: &[Rewrite],
+) -> Result<(Vec<Applied>, Protocol), RefusedStep> {
+    let mut protocol = original.clone();
     let mut steps: Vec<Applied> = Vec::new();
     for (n, rewrite) in rewrites.iter().enumerate() {
         // The previous step's result is already printed.
-        let before = steps.last().map_or_else(|| print(base), |last| last.after.clone());
+        let before = steps.last().map_or_else(|| print(original), |last| last.after.clone());
         let stuck = |refusal| RefusedStep { step: n, text: (n > 0).then(|| before.clone()), refusal };
         let rewritten = apply_rewrite(&protocol, rewrite).map_err(stuck)?;
         // Parse the printed text, so that the next refusal's locations refer to the text that it is shown with.
@@ -132,7 +135,7 @@ fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Proto
 }
 
 /// For each role, a step that hoists the arithmetic of the blocks whose rules these steps name or move.
-fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
+fn hoists(original: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     let heads = steps.iter().flat_map(|step| match step {
         Rewrite::Naming(naming) => vec![naming.head.clone()],
         Rewrite::Split(_, cut) => cut.heads.iter().map(|h| h.head.clone()).collect(),
@@ -140,11 +143,11 @@ fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     });
     let heads: BTreeSet<String> = heads.collect();
     let of_role = |role: &Role| {
-        let calculates = heads.iter().filter(|head| !hoist::blocks(base, &role.name, head).is_empty());
+        let calculates = heads.iter().filter(|head| !hoist::blocks(original, &role.name, head).is_empty());
         let heads: Vec<Moved> = calculates.map(|head| Moved { head: head.clone(), rule: None }).collect();
         (!heads.is_empty()).then(|| Rewrite::hoist(&role.name, heads))
     };
-    base.roles.iter().filter_map(of_role).collect()
+    original.roles.iter().filter_map(of_role).collect()
 }
 
 /// Applies one rewrite. Each arithmetic error then does what it did before. A panic is refused as a bug.
@@ -195,7 +198,8 @@ fn rewritten(p: &Protocol, rewrite: &Rewrite) -> Outcome {
             partial::partial(p, find(p, role, partial::NAME)?, key, sequencer)
         }
     }?;
-    for keeps in [fate::keeps_disks, crate::obligations::keeps_types, crate::obligations::keeps_inputs_whole]
+    for keeps in
+        [fate::keeps_durable_state, crate::obligations::keeps_types, crate::obligations::keeps_inputs_whole]
     {
         keeps(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
     }
@@ -205,14 +209,14 @@ fn rewritten(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     if !matches!(rewrite, Rewrite::Naming(_))
         && let Some(role) = rewrite.role()
     {
-        answer_later(p, role, &mut done.protocol);
+        disable_early_responses(p, role, &mut done.protocol);
     }
     Ok(done)
 }
 
 /// An `early` response is sound if its node can only lose the state behind it as a whole. Parts lose state separately,
 /// so their responses must wait for durability.
-fn answer_later(before: &Protocol, divided: &str, after: &mut Protocol) {
+fn disable_early_responses(before: &Protocol, divided: &str, after: &mut Protocol) {
     for rule in before.rules.iter().filter(|rule| before.role(rule.role).name == divided) {
         if let Head::Reply { rel, .. } | Head::Refuse { rel, .. } = rule.head {
             let name = &before.relation(rel).name;

@@ -14,10 +14,13 @@ pub const PARTITIONS: u32 = 3;
 pub const INSTANCES: u32 = 3;
 
 /// Chooses a plan without a budget, and without assumptions that only the user can make. It has no steps if nothing gains.
-pub fn choose(base: &Protocol) -> Plan {
-    let instances = instances(base, &BTreeMap::new());
-    let subject =
-        Subject::new(base, Profile::estimate(base, &instances), Sizes { instances, ..Sizes::default() });
+pub fn choose(original: &Protocol) -> Plan {
+    let instances = instances(original, &BTreeMap::new());
+    let subject = Subject::new(
+        original,
+        Profile::estimate(original, &instances),
+        Sizes { instances, ..Sizes::default() },
+    );
     Search::new(&subject).best(&Limits::default()).plan
 }
 

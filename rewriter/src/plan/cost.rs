@@ -31,7 +31,7 @@ const CALL: f64 = 200.0;
 
 /// A profile, divided into the costs that move with each rule, call and input.
 pub(super) struct Model<'a> {
-    base: &'a Protocol,
+    original: &'a Protocol,
     pub profile: &'a Profile,
     /// By role, excluding parts.
     pub instances: &'a BTreeMap<String, u32>,
@@ -69,19 +69,23 @@ pub(super) struct Load {
 }
 
 impl<'a> Model<'a> {
-    /// `base` is [tagged](super::origin::tagged).
-    pub fn new(base: &'a Protocol, profile: &'a Profile, instances: &'a BTreeMap<String, u32>) -> Model<'a> {
+    /// `original` is [tagged](super::origin::tagged).
+    pub fn new(
+        original: &'a Protocol,
+        profile: &'a Profile,
+        instances: &'a BTreeMap<String, u32>,
+    ) -> Model<'a> {
         let most = if profile.is_measured() { instances.values().copied().max().unwrap_or(1) } else { 1 };
-        let times = (0..most as usize).map(|i| Times::of(base, profile, i)).collect();
-        let mut model = Model { base, profile, instances, times, scale: BTreeMap::new() };
-        let work = model.work(base);
+        let times = (0..most as usize).map(|i| Times::of(original, profile, i)).collect();
+        let mut model = Model { original, profile, instances, times, scale: BTreeMap::new() };
+        let work = model.work(original);
         for whole in instances.keys().filter(|_| profile.is_measured()) {
-            let roles = || roles(base).filter(|role| family(base, *role) == whole);
+            let roles = || roles(original).filter(|role| family(original, *role) == whole);
             let cpu = |i| -> f64 {
-                roles().filter_map(|r| profile.cpu_ns.get(&base.role(r).name)).map(|ns| at(ns, i)).sum()
+                roles().filter_map(|r| profile.cpu_ns.get(&original.role(r).name)).map(|ns| at(ns, i)).sum()
             };
             let busiest = (0..work.len()).max_by(|a, b| cpu(*a).total_cmp(&cpu(*b))).unwrap_or(0);
-            let parts = roles().map(|role| work[busiest].of_role(base, role));
+            let parts = roles().map(|role| work[busiest].of_role(original, role));
             let (measured, weights) = parts.fold((0.0, 0.0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
             let scale = (cpu(busiest) - measured) / weights.max(1.0);
             model.scale.insert(whole.clone(), scale.clamp(0.1, 100.0));
@@ -160,13 +164,15 @@ impl<'a> Model<'a> {
 }
 
 impl Times {
-    fn of(base: &Protocol, profile: &Profile, instance: usize) -> Times {
+    fn of(original: &Protocol, profile: &Profile, instance: usize) -> Times {
         let firings = |rule: usize| profile.firings.get(rule).map_or(0.0, |all| at(all, instance));
-        let texts = call_texts(base);
-        let key = |rule: usize, text: &String| (family(base, base.rules[rule].role).to_owned(), text.clone());
-        let mut times = Times { rules: vec![0.0; base.rules.len()], calls: BTreeMap::new() };
+        let texts = call_texts(original);
+        let key = |rule: usize, text: &String| {
+            (family(original, original.rules[rule].role).to_owned(), text.clone())
+        };
+        let mut times = Times { rules: vec![0.0; original.rules.len()], calls: BTreeMap::new() };
         let mut add_call = |rule, text, ns| *times.calls.entry(key(rule, text)).or_default() += ns;
-        for rule in (0..base.rules.len()).filter(|_| !profile.is_measured()) {
+        for rule in (0..original.rules.len()).filter(|_| !profile.is_measured()) {
             times.rules[rule] = firings(rule) * FIRING;
             texts[rule].iter().for_each(|text| add_call(rule, text, firings(rule) * CALL));
         }
@@ -224,13 +230,17 @@ impl<'a> Flow<'a> {
 
     /// Firings by rule, and rows by relation, at one instance.
     fn counts(&self, instance: usize) -> (Vec<f64>, Vec<f64>) {
-        let (p, Model { base, profile, .. }) = (self.p, self.model);
+        let (p, Model { original, profile, .. }) = (self.p, self.model);
         let profiled = |rule: &Rule| {
             let number = origin(rule)?;
             let firings = profile.firings.get(number).map_or(0.0, |all| at(all, instance));
             // After `naming`, the rule derives one event for all receivers.
             let is_named = !matches!(rule.head, Head::Send { .. });
-            Some(if is_named { firings / self.model.fan_out(base, &base.rules[number]) } else { firings })
+            Some(if is_named {
+                firings / self.model.fan_out(original, &original.rules[number])
+            } else {
+                firings
+            })
         };
         let profiled: Vec<Option<f64>> = p.rules.iter().map(profiled).collect();
         let mut firings: Vec<f64> = profiled.iter().map(|firings| firings.unwrap_or(0.0)).collect();

@@ -19,7 +19,7 @@ pub fn rust(derivation: &Derivation, checked: Option<&str>) -> String {
     };
     line(&format!(
         "`{}`: {}, scaled. Written by `anabranch rewrite`; change the plan, not this file.",
-        derivation.protocol.name, derivation.base
+        derivation.protocol.name, derivation.original
     ));
     line("");
     line("Steps, each with the preconditions that were checked:");
@@ -34,13 +34,13 @@ pub fn rust(derivation: &Derivation, checked: Option<&str>) -> String {
             }
         }
     }
-    let trusted: BTreeSet<&Assumption> =
+    let assumed: BTreeSet<&Assumption> =
         derivation.steps.iter().flat_map(|step| &step.justification.assumptions).collect();
-    if !trusted.is_empty() {
+    if !assumed.is_empty() {
         line("");
         line("Assumptions (not checked from the rules):");
         line("");
-        for assumption in trusted {
+        for assumption in assumed {
             for text in wrapped(&format!("- {assumption}"), 2) {
                 line(&text);
             }

@@ -23,7 +23,7 @@ pub(super) enum Footprint {
 
 impl Footprint {
     /// The protocols are [tagged](super::origin::tagged): the original, and those before and after the step.
-    pub fn of(base: &Protocol, before: &Protocol, after: &Protocol, step: &Rewrite) -> Footprint {
+    pub fn of(original: &Protocol, before: &Protocol, after: &Protocol, step: &Rewrite) -> Footprint {
         let p = if matches!(step, Rewrite::Split(..)) { after } else { before };
         let head = |p: &Protocol, rule: &Rule| rule.head.relation().map(|rel| p.relation(rel).name.clone());
         let origins = |role: &str, heads: Option<Vec<&str>>| {
@@ -39,10 +39,10 @@ impl Footprint {
                     None => {
                         let family = &p.role(p.family(rule.role)).name;
                         let is_source = |other: &&Rule| {
-                            base.role(base.family(other.role)).name == *family
-                                && head(base, other) == head(p, rule)
+                            original.role(original.family(other.role)).name == *family
+                                && head(original, other) == head(p, rule)
                         };
-                        found.extend(base.rules.iter().filter(is_source).filter_map(origin));
+                        found.extend(original.rules.iter().filter(is_source).filter_map(origin));
                     }
                 }
             }

@@ -4,7 +4,7 @@ use super::Rewrite;
 use super::allocate::{Carrying, Sharding};
 use super::apply::{Panicked, caught};
 use super::cost::{Load, Model};
-use super::origin::{carry_out_tagged, origin};
+use super::origin::{apply_tagged, origin};
 use super::traffic::broadcasts;
 use crate::analysis::{CrossingKind, Side, Sides, walk};
 use crate::cohash::uses::Uses;
@@ -120,7 +120,7 @@ impl<'a> Moves<'a> {
             let result =
                 results.entry(taken.iter().map(|(earlier, _)| earlier).chain([step]).cloned().collect());
             let done = result
-                .or_insert_with(|| self.accepted(step, carry_out_tagged(before, step)).map(Rc::new))
+                .or_insert_with(|| self.accepted(step, apply_tagged(before, step)).map(Rc::new))
                 .clone()?;
             taken.push((step.clone(), done.justification.assumptions.clone()));
             p = Some(done);
@@ -392,7 +392,7 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
         let moved_inputs = sides.relations.iter().filter(|(_, side)| **side == Side::Moves);
         let moved: f64 = sides.rules_on(Side::Moves).map(|id| load.rules[id.index()]).sum::<f64>()
             + moved_inputs.map(|(rel, _)| load.inputs[rel.index()]).sum::<f64>();
-        let has_state = sides.crossings.iter().any(|crossing| crossing.way == CrossingKind::Level);
+        let has_state = sides.crossings.iter().any(|crossing| crossing.kind == CrossingKind::Level);
         let decouplings: &[Decoupling] = match (sides.crossings.len(), has_state) {
             (0, _) => &[Decoupling::Independent],
             (1, true) => &[Decoupling::InOrder, Decoupling::Monotone],

@@ -5,15 +5,15 @@
 
 use super::{RefusedStep, Rewrite, apply_rewrite};
 use crate::Outcome;
-use crate::cohash::near::{holds, start};
+use crate::cohash::nearest_key::{holds, start};
 use anabranch_lang::ir::{Place, Protocol, Rule};
 use proc_macro2::Span;
 
 const TAG: &str = " rule ";
 
 /// A copy of a protocol whose rules keep their numbers through rewrites.
-pub(super) fn tagged(base: &Protocol) -> Protocol {
-    let mut copy = base.clone();
+pub(super) fn tagged(original: &Protocol) -> Protocol {
+    let mut copy = original.clone();
     let tag = |number: usize| vec![format!("{TAG}{number}")];
     copy.rules.iter_mut().enumerate().for_each(|(number, rule)| rule.docs = tag(number));
     // A rule that declares its head is printed with the comment of that relation.
@@ -29,7 +29,7 @@ pub(super) fn origin(rule: &Rule) -> Option<usize> {
 }
 
 /// Applies a rewrite to a tagged protocol. After `naming`, the rule that declares the new event keeps its number.
-pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
+pub(super) fn apply_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     let mut done = apply_rewrite(p, rewrite)?;
     let (Rewrite::Naming(naming), after) = (rewrite, &mut done.protocol) else { return Ok(done) };
     let is_lost = |rule: &&Rule| {
@@ -47,37 +47,41 @@ pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
 }
 
 /// Maps the locations of a refusal to the user's source. A refusal that points at generated text is unchanged.
-pub(super) fn in_source(base: &Protocol, steps: &[Rewrite], stuck: RefusedStep) -> RefusedStep {
+pub(super) fn in_source(original: &Protocol, steps: &[Rewrite], stuck: RefusedStep) -> RefusedStep {
     let relocated = || {
-        let then = |p, step| carry_out_tagged(&p, step).ok().map(|done| done.protocol);
-        let p = steps[..stuck.step].iter().try_fold(tagged(base), then)?;
+        let then = |p, step| apply_tagged(&p, step).ok().map(|done| done.protocol);
+        let p = steps[..stuck.step].iter().try_fold(tagged(original), then)?;
         let mut refusal = apply_rewrite(&p, &steps[stuck.step]).err()?;
         let diagnostic = &mut refusal.diagnostic;
-        diagnostic.primary.0 = source_of(base, &p, diagnostic.primary.0)?;
+        diagnostic.primary.0 = source_of(original, &p, diagnostic.primary.0)?;
         let labels = std::mem::take(&mut diagnostic.labels).into_iter();
         diagnostic.labels =
-            labels.filter_map(|(span, text)| Some((source_of(base, &p, span)?, text))).collect();
+            labels.filter_map(|(span, text)| Some((source_of(original, &p, span)?, text))).collect();
         Some(RefusedStep { step: stuck.step, text: None, refusal })
     };
     stuck.text.as_ref().and_then(|_| relocated()).unwrap_or(stuck)
 }
 
-fn source_of(base: &Protocol, p: &Protocol, span: Span) -> Option<Span> {
+fn source_of(original: &Protocol, p: &Protocol, span: Span) -> Option<Span> {
     let is_at = |place: Place| start(place.0) == start(span);
     let head = |p: &Protocol, rule: &Rule| rule.head.relation().map(|rel| p.relation(rel).name.clone());
     let of_rule = || {
         let rule = p.rules.iter().find(|rule| holds(rule, span))?;
-        let original = origin(rule).and_then(|number| base.rules.get(number));
-        Some(original.or_else(|| base.rules.iter().find(|other| head(base, other) == head(p, rule)))?.place)
+        let tagged = origin(rule).and_then(|number| original.rules.get(number));
+        Some(
+            tagged
+                .or_else(|| original.rules.iter().find(|other| head(original, other) == head(p, rule)))?
+                .place,
+        )
     };
     let of_relation = || {
         let relation = p.relations.iter().find(|relation| is_at(relation.place))?;
-        Some(base.relations.iter().find(|other| other.name == relation.name)?.place)
+        Some(original.relations.iter().find(|other| other.name == relation.name)?.place)
     };
     let of_role = || {
         let role = p.roles.iter().find(|role| is_at(role.place))?;
         let whole = role.part_of.map_or(role, |whole| p.role(whole));
-        Some(base.roles.iter().find(|other| other.name == whole.name)?.place)
+        Some(original.roles.iter().find(|other| other.name == whole.name)?.place)
     };
     of_rule().or_else(of_role).or_else(of_relation).map(|place| place.0)
 }

@@ -14,7 +14,7 @@ use super::auto::PARTITIONS;
 use super::cost::{Model, family, roles};
 use super::footprint::Footprint;
 use super::moves::{Key, Moves, State};
-use super::origin::{carry_out_tagged, origin, tagged};
+use super::origin::{apply_tagged, origin, tagged};
 use super::profile::Profile;
 use super::{Plan, Rewrite, Step, apply};
 use crate::Assumption;
@@ -98,13 +98,14 @@ impl Grant {
 }
 
 /// The requests of the original that lead to a rule which reads the clock, among the rules that are now those of `role`.
-pub fn reading_the_clock(base: &Protocol, scaled: &Protocol, role: &str) -> Vec<String> {
+pub fn reading_the_clock(original: &Protocol, scaled: &Protocol, role: &str) -> Vec<String> {
     let whole = roles(scaled).find(|id| scaled.role(*id).name == role).map_or(role, |id| family(scaled, id));
-    let (effects, traffic) = (crate::obligations::Effects::of(base), super::traffic::Traffic::of(base));
+    let (effects, traffic) =
+        (crate::obligations::Effects::of(original), super::traffic::Traffic::of(original));
     let readers = (0..)
         .map(RuleId)
         .zip(effects)
-        .filter(|(_, e)| e.clock.is_some() && family(base, e.rule.role) == whole);
+        .filter(|(_, e)| e.clock.is_some() && family(original, e.rule.role) == whole);
     Vec::from_iter(readers.flat_map(|(rule, _)| traffic.requests_firing(rule)).collect::<BTreeSet<String>>())
 }
 
@@ -172,16 +173,16 @@ pub struct Found {
 /// A protocol prepared for a [`Search`].
 #[derive(Debug)]
 pub struct Subject {
-    base: Protocol,
+    original: Protocol,
     tagged: Protocol,
     profile: Profile,
     sizes: Sizes,
 }
 
 impl Subject {
-    /// The profile's rules are numbered as in `base`.
-    pub fn new(base: &Protocol, profile: Profile, sizes: Sizes) -> Subject {
-        Subject { base: base.clone(), tagged: tagged(base), profile, sizes }
+    /// The profile's rules are numbered as in `original`.
+    pub fn new(original: &Protocol, profile: Profile, sizes: Sizes) -> Subject {
+        Subject { original: original.clone(), tagged: tagged(original), profile, sizes }
     }
 }
 
@@ -218,7 +219,7 @@ impl<'a> Search<'a> {
     /// Excludes the last of these steps from all later results, whichever steps come before it there.
     pub fn refute(&self, steps: &[Rewrite]) {
         let Some((last, earlier)) = steps.split_last() else { return };
-        let then = |p: Protocol, step: &Rewrite| carry_out_tagged(&p, step).ok().map(|done| done.protocol);
+        let then = |p: Protocol, step: &Rewrite| apply_tagged(&p, step).ok().map(|done| done.protocol);
         let footprint = earlier.iter().try_fold(self.subject.tagged.clone(), then).and_then(|before| {
             Some(Footprint::of(&self.subject.tagged, &before, &then(before.clone(), last)?, last))
         });
@@ -233,8 +234,8 @@ impl<'a> Search<'a> {
 
     /// The original as it is deployed.
     pub fn original(&self) -> Prediction {
-        match self.subject.base.is_sharded() {
-            true => self.with_shards(&self.subject.base, self.deployed_shards()),
+        match self.subject.original.is_sharded() {
+            true => self.with_shards(&self.subject.original, self.deployed_shards()),
             false => self.prediction(&self.unchanged()),
         }
     }
@@ -246,7 +247,7 @@ impl<'a> Search<'a> {
 
     /// The best plan that splits and partitions single roles.
     fn best_by_role(&self, limits: &Limits) -> Found {
-        if self.subject.base.is_sharded() {
+        if self.subject.original.is_sharded() {
             return self.unchanged_found(BTreeSet::new());
         }
         let mut withheld = BTreeSet::new();
@@ -284,7 +285,7 @@ impl<'a> Search<'a> {
         // Keys were checked for each role separately. Only applying the whole plan shows whether they are compatible.
         let mut accepted = gaining.filter_map(|candidate| {
             let plan = self.plan(candidate);
-            let steps = apply(&self.subject.base, &plan).ok()?.steps;
+            let steps = apply(&self.subject.original, &plan).ok()?.steps;
             let assumptions = steps.into_iter().flat_map(|step| step.justification.assumptions);
             let assumptions: BTreeSet<Assumption> = assumptions.collect();
             let is_granted =
@@ -305,7 +306,7 @@ impl<'a> Search<'a> {
     /// Predicts a plan's performance: with its own numbers of partitions, and with the best numbers for each budget
     /// that is large enough. `None` if the model cannot evaluate the plan.
     pub fn predict(&self, plan: &Plan, budgets: &[u32]) -> Option<(Prediction, Vec<Prediction>)> {
-        let derivation = apply(&self.subject.base, plan).ok()?;
+        let derivation = apply(&self.subject.original, plan).ok()?;
         if derivation.protocol.is_sharded() {
             return Some(self.predict_shards(&derivation.protocol, plan, budgets));
         }
@@ -419,7 +420,7 @@ impl<'a> Search<'a> {
     }
 
     fn plan(&self, candidate: &Candidate) -> Plan {
-        let name = &self.subject.base.name;
+        let name = &self.subject.original.name;
         let mut plan =
             Plan { protocol: Some(name.clone()), name: format!("{name}_scaled"), ..Plan::default() };
         let splits = candidate.state.steps.iter().map(|(step, _)| step);

@@ -11,14 +11,14 @@ use std::collections::BTreeSet;
 
 impl Derivation {
     /// The sources of the original's tables and variables, except ghosts. A table that several parts copy has several.
-    pub fn tables(&self, base: &Protocol) -> Vec<TableSource> {
+    pub fn tables(&self, original: &Protocol) -> Vec<TableSource> {
         let is_state = |r: &&Relation| r.is_table() || matches!(r.kind, RelationKind::MachineNext(_));
-        let tables = base.relations.iter().filter(is_state).filter(|table| !table.ghost);
-        tables.flat_map(|table| self.sources(base, table)).collect()
+        let tables = original.relations.iter().filter(is_state).filter(|table| !table.ghost);
+        tables.flat_map(|table| self.sources(original, table)).collect()
     }
 
-    fn sources(&self, base: &Protocol, table: &Relation) -> Vec<TableSource> {
-        let (p, role) = (&self.protocol, table.role.map_or("", |role| &base.role(role).name));
+    fn sources(&self, original: &Protocol, table: &Relation) -> Vec<TableSource> {
+        let (p, role) = (&self.protocol, table.role.map_or("", |role| &original.role(role).name));
         let source =
             |holders, how| TableSource { role: role.into(), table: table.name.clone(), holders, how };
         let impossible = |why: &str| vec![source(Vec::new(), Reconstruction::Impossible(why.into()))];
@@ -30,9 +30,10 @@ impl Derivation {
         let holders =
             holders.filter_map(|r| Some(p.role(r.role?).name.clone())).filter(|name| parts.contains(name));
         let holders = Vec::from_iter(holders);
-        let is_read = base.rules.iter().flat_map(mentions).any(|read| base.relation(read.rel) == table);
+        let is_read =
+            original.rules.iter().flat_map(mentions).any(|read| original.relation(read.rel) == table);
         if holders.len() > 1 && !is_read {
-            return match is_mergeable(base, table) {
+            return match is_mergeable(original, table) {
                 true => vec![source(holders, Reconstruction::Union)],
                 false => impossible("nothing reads it, so several parts write it independently"),
             };

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The relations of a protocol that requests lead to.
 pub struct Traffic<'p> {
     p: &'p Protocol,
-    requests: Vec<Asked>,
+    requests: Vec<RequestEffects>,
     statics: BTreeSet<RelId>,
     /// By role, excluding parts.
     instances: BTreeMap<String, u32>,
@@ -36,17 +36,17 @@ pub struct Traffic<'p> {
 }
 
 /// A request, and the relations and rules that it leads to.
-struct Asked {
+struct RequestEffects {
     request: RelId,
     live: BTreeSet<RelId>,
     fired: BTreeSet<RuleId>,
 }
 
-impl Asked {
+impl RequestEffects {
     /// A request leads to a rule through one of its events or, if it has none, through anything that it reads. Responses to
     /// other requests do not count. `triggers` has these rules by relation.
-    fn of(p: &Protocol, request: RelId, triggers: &[Vec<RuleId>]) -> Asked {
-        let mut asked = Asked { request, live: BTreeSet::from([request]), fired: BTreeSet::new() };
+    fn of(p: &Protocol, request: RelId, triggers: &[Vec<RuleId>]) -> RequestEffects {
+        let mut asked = RequestEffects { request, live: BTreeSet::from([request]), fired: BTreeSet::new() };
         let mut open = vec![request];
         while let Some(rel) = open.pop() {
             for id in &triggers[rel.index()] {
@@ -96,7 +96,8 @@ impl<'p> Traffic<'p> {
         }
         let all = (0..p.relations.len() as u32).map(RelId);
         let requests = all.filter(|r| matches!(p.relation(*r).kind, RelationKind::Request(_)));
-        let requests: Vec<Asked> = requests.map(|request| Asked::of(p, request, &triggers)).collect();
+        let requests: Vec<RequestEffects> =
+            requests.map(|request| RequestEffects::of(p, request, &triggers)).collect();
         let mut led_by = vec![Vec::new(); p.relations.len()];
         for (number, asked) in requests.iter().enumerate() {
             asked.live.iter().for_each(|rel| led_by[rel.index()].push(number));
@@ -151,7 +152,7 @@ impl<'p> Traffic<'p> {
         firing.map(|asked| self.p.relation(asked.request).name.clone()).collect()
     }
 
-    fn firings(&self, id: RuleId, asked: &Asked) -> f64 {
+    fn firings(&self, id: RuleId, asked: &RequestEffects) -> f64 {
         let (p, rule) = (self.p, &self.p.rules[id.index()]);
         if answers(rule).is_some() {
             return 1.0
@@ -174,7 +175,13 @@ impl<'p> Traffic<'p> {
     }
 
     /// The same for one kind of request. The moved rules read `there`.
-    fn saved(&self, role: RoleId, moved: &BTreeSet<RuleId>, there: &BTreeSet<RelId>, asked: &Asked) -> i64 {
+    fn saved(
+        &self,
+        role: RoleId,
+        moved: &BTreeSet<RuleId>,
+        there: &BTreeSet<RelId>,
+        asked: &RequestEffects,
+    ) -> i64 {
         let rule = |id: &RuleId| &self.p.rules[id.index()];
         let written: BTreeSet<RelId> = moved.iter().filter_map(|id| local_head(self.p, rule(id))).collect();
         let fired = || moved.iter().filter(|id| asked.fired.contains(id));
@@ -198,7 +205,7 @@ impl<'p> Traffic<'p> {
     pub fn moved(&self, role: RoleId, cut: &Cut) -> BTreeSet<RuleId> {
         let named = cut.heads.iter().flat_map(|moved| {
             let rules = self.heads[role.index()].get(&*moved.head).into_iter().flatten().enumerate();
-            rules.filter(|(n, _)| moved.rule.is_none_or(|wanted| wanted == *n)).map(|(_, id)| *id)
+            rules.filter(|(n, _)| moved.rule.is_none_or(|requested| requested == *n)).map(|(_, id)| *id)
         });
         named.collect()
     }
@@ -215,7 +222,7 @@ impl<'p> Traffic<'p> {
     }
 
     /// How often a message arrives, if every instance that may send it does.
-    fn arriving(&self, rel: RelId, by: &Asked) -> i64 {
+    fn arriving(&self, rel: RelId, by: &RequestEffects) -> i64 {
         let senders = self.senders[rel.index()].iter().filter(|id| by.fired.contains(id));
         let roles = senders.map(|id| self.p.family(self.p.rules[id.index()].role));
         roles.filter(|role| !self.called.contains(role)).map(|role| self.instances(role)).max().unwrap_or(1)

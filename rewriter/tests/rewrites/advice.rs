@@ -10,7 +10,7 @@ fn first(text: &str) -> Outlook {
 }
 
 fn partitions(text: &str, title: &str) -> bool {
-    first(text).ways.iter().any(|way| way.verdict.is_ok() && way.title == title)
+    first(text).options.iter().any(|option| option.verdict.is_ok() && option.title == title)
 }
 
 #[track_caller]
@@ -66,8 +66,8 @@ fn all_obstacles_of_the_clients_key_are_listed_at_once() {
 #[test]
 fn all_advice_that_edits_rules_says_that_behaviour_may_change() {
     for obstacle in first(VERSIONS).obstacles.iter().filter(|o| o.whole) {
-        let said = format!("{:?} {:?}", obstacle.refusal.diagnostic.help, obstacle.refusal.caution());
-        assert!(said.contains("behaviour"), "{said}");
+        let text = format!("{:?} {:?}", obstacle.refusal.diagnostic.help, obstacle.refusal.caution());
+        assert!(text.contains("behaviour"), "{text}");
     }
 }
 
@@ -108,7 +108,7 @@ fn instances_are_offered_if_requests_are_spread_over_them() {
 fn two_keys_are_carried_or_the_obstacle_to_that_is_named() {
     let bank = crate::rewrites::carry::BANK;
     let carried = "partition shard by k, carrying rows between two keys";
-    apply(bank, &first(bank).ways.iter().find(|way| way.title == carried).unwrap().step());
+    apply(bank, &first(bank).options.iter().find(|option| option.title == carried).unwrap().step());
 
     let watched = bank.replace("// more", "durable table seen(k: u64); seen(k) <= new acc(k, _);");
     let page = table("bank", "b.rs", &[first(&watched)]);

@@ -428,9 +428,9 @@ fn ordered_inputs() {
     let own = "reply get(r) <~ get(r, k), seen(k);";
     check(&program("", ""), "node", "k", Refused("ordered", "unit(k) @ n"));
     check(&program(own, ", partitioned, held"), "node", "k", Holds(&["unit by k", "get by k"]));
-    let tells = program(own, ", partitioned, held")
+    let reports = program(own, ", partitioned, held")
         .replace("at feeder { ", "at feeder { durable event told(k: u64); told(k) <= feed(k); ");
-    check(&tells, "node", "k", Refused("ordered", "unit(k) @ n"));
+    check(&reports, "node", "k", Refused("ordered", "unit(k) @ n"));
     check(&program(own, ", partitioned"), "node", "k", Refused("ordered", "unit(k) @ n"));
     check(&program(own, ""), "node", "k", Refused("ordered", "unit(k) @ n"));
     let alone = program("", "").replace("request get(k: u64) -> () at node;", "");
@@ -623,9 +623,9 @@ fn stored_requests_are_answered_by_their_own_partition() {
         reply put(r) <~ put(r, ..); event turn(k => collect(r)) <= put(_, k, _), waiting(k, r); \
         reply get(r, None) <~ late(_, r); reply get(r, Some(v)) <~ put(_, k, v), turn(k, all), for r in all;";
     check(&node(KV, rules), "node", "k", Holds(&["put by k", "get by k"]));
-    let told = format!("{KV} message join(k: u64, r: Req) to node;");
+    let reported = format!("{KV} message join(k: u64, r: Req) to node;");
     let joined = format!("{rules} waiting(k, r) <= join(k, r);");
-    check(&node(&told, &joined), "node", "k", Refused("answers", "reply get(r, None)"));
+    check(&node(&reported, &joined), "node", "k", Refused("answers", "reply get(r, None)"));
     // Every partition has a copy of the sequencer's requests, so two partitions may respond.
     let globals = "role order of node, sequencer; request ask(x: u64) -> (v: u64) at order; message tell(k: u64) to node; \
         at order { replicated table open(r: Req); open(r) <= ask(r, _); }";
@@ -751,8 +751,8 @@ fn ghosts_over_several_keys_are_left_out() {
     );
     let text = anabranch_lang::print::print(&done.protocol);
     assert!(!text.contains("total") && !text.contains("much") && text.contains("never odd"), "{text}");
-    let said = done.justification.assumptions.last().expect("it says so").to_string();
-    assert!(said.contains("`total`") && said.contains("(much)"), "{said}");
+    let text = done.justification.assumptions.last().expect("it says so").to_string();
+    assert!(text.contains("`total`") && text.contains("(much)"), "{text}");
 }
 
 #[test]
@@ -799,8 +799,10 @@ fn assumptions_are_listed_and_waive_nothing_else() {
     assert_eq!(refused(with(&p, "k, nmae", true, true)), "key");
     let done = with(&p, "k, name", true, true).unwrap_or_else(|refusal| panic!("{}", refusal.diagnostic));
     assert!(!done.protocol.role(RoleId(0)).shares_fate);
-    for said in [Assumption::Clocks { role: "node".into() }, Assumption::Crashes { role: "node".into() }] {
-        assert!(done.justification.assumptions.contains(&said), "{said}");
+    for assumption in
+        [Assumption::Clocks { role: "node".into() }, Assumption::Crashes { role: "node".into() }]
+    {
+        assert!(done.justification.assumptions.contains(&assumption), "{assumption}");
     }
     // Rules that join different keys are still refused.
     let meets =
@@ -909,6 +911,6 @@ fn a_ghost_that_reads_the_clock_is_left_out_for_that_reason() {
         }
         never lost(k) <= seen(k, _) at _, !t(k) at _;",
     );
-    let said = cohash_by(&p, RoleId(0), "k").unwrap().justification.assumptions[0].to_string();
-    assert!(said.contains("`seen` reads the clock"), "{said}");
+    let text = cohash_by(&p, RoleId(0), "k").unwrap().justification.assumptions[0].to_string();
+    assert!(text.contains("`seen` reads the clock"), "{text}");
 }

@@ -50,17 +50,17 @@ fn multi_paxos() {
 }
 
 /// Each candidate rewrite of a role: `yes` or `no`, and its title.
-fn told(p: &Protocol, role: &str) -> Vec<String> {
+fn reported(p: &Protocol, role: &str) -> Vec<String> {
     let id = p.roles.iter().position(|r| r.name == role).expect("a role");
-    let say =
+    let report =
         |w: explain::RewriteOption| format!("{} {}", if w.verdict.is_ok() { "yes" } else { "no" }, w.title);
-    explain::rewrite_options(p, anabranch_lang::ir::RoleId(id as u32)).into_iter().map(say).collect()
+    explain::rewrite_options(p, anabranch_lang::ir::RoleId(id as u32)).into_iter().map(report).collect()
 }
 
 #[test]
 #[ignore = "slow; CI runs it"]
 fn explain_tries_every_rewrite() {
-    let acceptor = told(&shipped("multi_paxos"), "acceptor");
+    let acceptor = reported(&shipped("multi_paxos"), "acceptor");
     assert!(
         acceptor.contains(&"yes partition acceptor by slot, with a sequencer".to_string()),
         "{acceptor:#?}"
@@ -68,7 +68,7 @@ fn explain_tries_every_rewrite() {
     assert!(acceptor.iter().any(|w| w.starts_with("no partition acceptor by ")), "{acceptor:#?}");
     let micro = anabranch_lang::parse_file(include_str!("../../../protocols/micro/src/state_machine.rs"));
     let micro = micro.into_iter().next().and_then(|f| f.outcome.protocol).expect("no errors");
-    let leader = told(&micro, "leader");
+    let leader = reported(&micro, "leader");
     assert!(leader.iter().any(|w| w.starts_with("yes state_machine: split ")), "{leader:#?}");
     // A cut that no decoupling accepts lists the failing item of each.
     let all = explain::rewrite_options(&micro, anabranch_lang::ir::RoleId(0));

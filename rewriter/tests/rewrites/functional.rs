@@ -97,11 +97,11 @@ fn one_atom() {
 #[test]
 fn pure() {
     let rest = "reply put(r) <~ put(r, ..);";
-    let told = |what: &str| {
+    let reported = |what: &str| {
         format!("reply get(r, 0) <~ get(r, _); {rest} told(r, {what}) @ sink.at(0) <~ put(r, ..);")
     };
-    against(&told("random()"), &["told"], "pure", "random()");
-    against(&told("now_ms()"), &["told"], "pure", "now_ms()");
+    against(&reported("random()"), &["told"], "pure", "random()");
+    against(&reported("now_ms()"), &["told"], "pure", "now_ms()");
     against(
         &format!(
             "reply get(r, 0) <~ get(r, _); reply get(r, 0) <~ get(r, _); {rest} note(count()) @ sink.at(0) <~ get(_, _);"
@@ -246,14 +246,15 @@ fn first_ticks() {
 
 #[test]
 fn me_is_not_the_same_at_two_nodes() {
-    let rules = |said: &str| {
+    let rules = |value: &str| {
         format!(
             "reply put(r) <~ put(r, ..); event g(r) <= get(r, _); again(r) @ server.after(me) <~ get(r, _);
-            reply get(r, {said}) <~ g(r); reply get(r, {said}) <~ again(r);"
+            reply get(r, {value}) <~ g(r); reply get(r, {value}) <~ again(r);"
         )
     };
-    let cut = |said| {
-        let text = program(&rules(said)).replace("role sink;", "role sink; message again(r: Req) to server;");
+    let cut = |value| {
+        let text =
+            program(&rules(value)).replace("role sink;", "role sink; message again(r: Req) to server;");
         functional(&parse(&text), &Cut::new("server", "part", &["get"]))
     };
     fires(cut("0"));

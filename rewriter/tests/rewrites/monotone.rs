@@ -388,13 +388,13 @@ fn forget_rules_may_be_late() {
 #[test]
 fn views_that_do_not_grow_from_nothing() {
     let waits = "table votes(t: u64, by: voter); votes(t, v) <= vote(t, v); reply ask(r, true) <~ ask(r, _);";
-    let told = "told(t) @ sink.at(0) <~ new (votes(t, _), u(t, None));";
+    let reported = "told(t) @ sink.at(0) <~ new (votes(t, _), u(t, None));";
     let view = "view u(t: u64, r: Option<Req>);";
-    check(&format!("{waits} {view} u(t, None) <= asked(_, t); {told}"), &["votes", "told"]);
+    check(&format!("{waits} {view} u(t, None) <= asked(_, t); {reported}"), &["votes", "told"]);
     let looks = "table first(t: u64 => r: Req); first(t, r) <= ask(r, t); u(t, first[t]) <= asked(_, t);";
-    against(&format!("{waits} {view} {looks} {told}"), &["votes", "told"], "lookup", "first[t]");
+    against(&format!("{waits} {view} {looks} {reported}"), &["votes", "told"], "lookup", "first[t]");
     let given = "u(t, None) <= asked(_, t); u(0, None) <= sink(_);";
-    against(&format!("{waits} {view} {given} {told}"), &["votes", "told"], "start", "u");
+    against(&format!("{waits} {view} {given} {reported}"), &["votes", "told"], "start", "u");
 }
 
 #[test]

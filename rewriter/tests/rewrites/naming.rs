@@ -20,14 +20,14 @@ fn program(rules: &str) -> String {
     format!("{BASE}{rules}\n}}\n")
 }
 
-fn wanted(rules: &[usize]) -> Naming {
+fn step(rules: &[usize]) -> Naming {
     Naming { role: "leader".into(), head: "tell".into(), rules: rules.into(), event: "told".into() }
 }
 
 #[test]
 fn a_broadcast_is_separated_from_its_contents() {
     let text = program("tell(n, k, v ^ 1) @ f <~ put(_, k, v), next(n), follower(f);");
-    let out = fires(naming(&parse(&text), &wanted(&[])));
+    let out = fires(naming(&parse(&text), &step(&[])));
     let leader = block(&out, "leader");
     assert!(leader.contains("event told(n, k, v) <= put(_, k, v), next(n);"), "{leader}");
     assert!(leader.contains("tell(n, k, v ^ 1) @ f <~ told(n, k, v), follower(f);"), "{leader}");
@@ -40,7 +40,7 @@ fn rules_of_one_head_feed_one_event() {
     let text = program(
         "tell(n, k, v) @ f <~ put(_, k, v), next(n), follower(f); tell(0, k, 0) @ f <~ put(_, k, _), follower(f);",
     );
-    let out = fires(naming(&parse(&text), &wanted(&[])));
+    let out = fires(naming(&parse(&text), &step(&[])));
     let leader = block(&out, "leader");
     assert!(leader.contains("event told(n, k, v) <= put(_, k, v), next(n);"), "{leader}");
     assert!(leader.contains("told(0, k, 0) <= put(_, k, _);"), "{leader}");
@@ -50,7 +50,7 @@ fn rules_of_one_head_feed_one_event() {
 #[test]
 fn a_generated_value_becomes_a_column() {
     let text = program("tell(random(), k, v) @ follower.at(0) <~ put(_, k, v);");
-    let out = fires(naming(&parse(&text), &wanted(&[])));
+    let out = fires(naming(&parse(&text), &step(&[])));
     let leader = block(&out, "leader");
     assert!(
         leader.contains("event told(n, k, v) <= put(_, k, v);") || leader.contains("told(random(), k, v)"),
@@ -62,12 +62,12 @@ fn a_generated_value_becomes_a_column() {
 #[test]
 fn refusals() {
     let text = program("tell(random(), k, v) @ f <~ put(_, k, v), follower(f);");
-    refuses(&text, naming(&parse(&text), &wanted(&[])), "naming.draws", "random()");
+    refuses(&text, naming(&parse(&text), &step(&[])), "naming.draws", "random()");
     let text = program(
         "tell(n, k, v) @ f <~ put(_, k, v), next(n), follower(f); tell(0, k, 0) @ follower.at(0) <~ put(_, k, _);",
     );
-    refuses(&text, naming(&parse(&text), &wanted(&[])), "naming.alike", "tell(0");
-    refuses(&text, naming(&parse(&text), &wanted(&[7])), "naming.sends", "leader");
+    refuses(&text, naming(&parse(&text), &step(&[])), "naming.alike", "tell(0");
+    refuses(&text, naming(&parse(&text), &step(&[7])), "naming.sends", "leader");
 }
 
 /// A block's value is generated only once, because its prefix becomes the event.
@@ -77,7 +77,7 @@ fn a_generated_value_is_shared() {
         "table open(id: Id, k: u64); on put(_, k, v), let id = unique(), next(n) { open(id, k) <=; \
          tell(n, k, v) @ follower.at(0) <~; }",
     );
-    let out = fires(naming(&parse(&text), &wanted(&[])));
+    let out = fires(naming(&parse(&text), &step(&[])));
     let leader = block(&out, "leader");
     assert!(
         leader.contains("event told(k, v, id, n) <= put(_, k, v), let id = unique(), next(n);"),
@@ -93,16 +93,16 @@ fn a_generated_value_is_shared() {
     let counts = text
         .replace("open(id, k) <=;", "next(n + count()) <+;")
         .replace("next(n + 1) <+ put(_, _, _), next(n);", "");
-    refuses(&counts, naming(&parse(&counts), &wanted(&[])), "naming.draws", "count()");
+    refuses(&counts, naming(&parse(&counts), &step(&[])), "naming.draws", "count()");
 }
 
 /// A value that is generated before the receivers are bound is the same for all of them.
 #[test]
 fn a_value_generated_before_a_broadcast() {
     let text = program("tell(n, k, v) @ f <~ put(_, k, v), let n = random(), follower(f);");
-    fires(naming(&parse(&text), &wanted(&[])));
+    fires(naming(&parse(&text), &step(&[])));
     let text = program("tell(n, k, v) @ f <~ put(_, k, v), follower(f), let n = random();");
-    refuses(&text, naming(&parse(&text), &wanted(&[])), "naming.draws", "random()");
+    refuses(&text, naming(&parse(&text), &step(&[])), "naming.draws", "random()");
 }
 
 /// An arithmetic error on the prefix cancels the whole block, also after naming.
@@ -110,7 +110,7 @@ fn a_value_generated_before_a_broadcast() {
 fn a_block_does_all_or_nothing() {
     let text =
         program("table left(k: u64); on put(_, k, v) { left(k - 1) <=; tell(v, k, v) @ follower.at(0) <~; }");
-    let leader = block(&fires(naming(&parse(&text), &wanted(&[]))), "leader");
+    let leader = block(&fires(naming(&parse(&text), &step(&[]))), "leader");
     assert!(leader.contains("event told(k, v) <= put(_, k, v);"), "{leader}");
     assert!(leader.contains("on told(k, v) {\n        left(k - 1) <=;"), "{leader}");
 }
@@ -119,8 +119,8 @@ fn a_block_does_all_or_nothing() {
 #[test]
 fn a_literal_without_a_type_becomes_no_column() {
     let text = program("tell((z - 2) as u64, k, v) @ follower.at(0) <~ put(_, k, v), let z = 1;");
-    refuses(&text, naming(&parse(&text), &wanted(&[])), "naming.types", "(z - 2)");
-    fires(naming(&parse(&text.replace("z = 1", "z = 1i32")), &wanted(&[])));
+    refuses(&text, naming(&parse(&text), &step(&[])), "naming.types", "(z - 2)");
+    fires(naming(&parse(&text.replace("z = 1", "z = 1i32")), &step(&[])));
 }
 
 /// Inside the block and without its receivers, the rule's arithmetic could cancel the other rule too.
@@ -128,6 +128,6 @@ fn a_literal_without_a_type_becomes_no_column() {
 fn a_rule_that_feeds_the_event_leaves_its_block() {
     let rules = "tell(0, k, v) @ f <~ put(_, k, v), follower(f); table t(k: u64); \
                  on put(_, k, v) { t(k) <=; tell(k - 1, k, v) @ f <~ follower(f); }";
-    let leader = block(&fires(naming(&parse(&program(rules)), &wanted(&[]))), "leader");
+    let leader = block(&fires(naming(&parse(&program(rules)), &step(&[]))), "leader");
     assert!(leader.contains("told(k - 1, k, v) <= put(_, k, v);"), "{leader}");
 }

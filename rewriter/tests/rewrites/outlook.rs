@@ -27,7 +27,7 @@ at bank {
 
 #[test]
 fn ids_that_do_not_spread_are_named() {
-    let told = |columns: &str| {
+    let reported = |columns: &str| {
         let text = format!(
             "protocol p; role host; role lobby; request join(mode: u64) -> () at lobby; message open(session: Id) to host;
              at lobby {{ event paired({columns}) <= join(req, mode); reply join(r) <~ join(r, _);
@@ -35,8 +35,8 @@ fn ids_that_do_not_spread_are_named() {
         );
         table("p", "p.rs", &[first(&text)])
     };
-    assert!(told("mode, req").contains("ids generated for the same `paired(mode)` go to one partition"));
-    assert!(!told("req, mode").contains("go to one partition"));
+    assert!(reported("mode, req").contains("ids generated for the same `paired(mode)` go to one partition"));
+    assert!(!reported("req, mode").contains("go to one partition"));
 }
 
 #[test]
@@ -79,7 +79,7 @@ at bank {
 }
 ";
     let bank = first(text);
-    assert!(bank.ways.iter().any(|way| way.partitions() && way.verdict.is_ok()), "{bank:#?}");
+    assert!(bank.options.iter().any(|option| option.partitions() && option.verdict.is_ok()), "{bank:#?}");
     let page = table("accounts", "accounts.rs", &[bank]);
     assert!(page.contains("bank  partition by `account`"), "{page}");
     assert!(page.contains("all 6 rules are sharded by key"), "{page}");
@@ -110,7 +110,7 @@ at node {
 ",
     );
     let start = &node.obstacles[0];
-    let splits = node.ways.iter().filter(|way| !way.partitions()).count();
+    let splits = node.options.iter().filter(|option| !option.partitions()).count();
     assert_eq!(start.refusal.item.name, "start", "{node:#?}");
     assert!(start.whole && splits > 1 && start.splits.len() == splits, "{start:#?}");
     assert!(node.nearly.is_some(), "without that rule there is a key");
@@ -127,7 +127,10 @@ fn possible_rewrites_come_first() {
     let p = shipped("two_pc");
     let coordinator = outlook(&p, RoleId(0));
     let asks = "functional: split `prepare` off coordinator";
-    assert!(coordinator.ways.iter().any(|way| way.relieves() && way.title == asks), "{coordinator:#?}");
+    assert!(
+        coordinator.options.iter().any(|option| option.relieves() && option.title == asks),
+        "{coordinator:#?}"
+    );
     let page = table("two_pc", "two_pc.rs", &[coordinator]);
     let rows: Vec<&str> = page.lines().skip(2).take(2).collect();
     assert!(rows[0].trim_start().starts_with("ROLE"), "{page}");
@@ -168,5 +171,5 @@ fn an_alias_may_have_the_name_of_its_type() {
         "protocol p; role s; type A = crate::A; request put(k: A) -> () at s;
         at s { table t(k: A); t(k) <= put(_, k); reply put(r) <~ put(r, k), t(k); }",
     );
-    assert!(s.ways.iter().any(|way| way.verdict.is_ok()));
+    assert!(s.options.iter().any(|option| option.verdict.is_ok()));
 }

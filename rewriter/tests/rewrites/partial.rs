@@ -100,10 +100,10 @@ fn a_view_of_shared_state_moves_to_the_sequencer() {
 #[test]
 fn blocks_stay_whole() {
     let with = |rules: &str| node(&format!("{RAISE} {rules}"));
-    let sealed = |prefix: &str, told: &str| {
+    let sealed = |prefix: &str, reported: &str| {
         with(&format!(
             "event size(b => count(k)) <= raise(b), kv(k, _); \
-             on raise(b), size(b, n){prefix} {{ told_all(b, n) @ peer.at(0) <~; told_all({told}, n) @ peer.at(0) <~; }}"
+             on raise(b), size(b, n){prefix} {{ told_all(b, n) @ peer.at(0) <~; told_all({reported}, n) @ peer.at(0) <~; }}"
         ))
     };
     check(&sealed("", "7"), "k", Ok(&["size_total"]));
@@ -120,14 +120,14 @@ fn blocks_stay_whole() {
 
 #[test]
 fn a_step_leads_to_nothing_durable() {
-    for (way, at) in [
+    for (option, at) in [
         ("event doomed(k) <= raise(_), kv(k, _); kept(k) <- doomed(k);", "kept(k) <- doomed"),
         (
             "kv(k, v) <- raise(_), kv(k, v); view gone(k) <= kept(k), !kv(k, _); kept(k) <- new gone(k);",
             "kept(k) <- new",
         ),
     ] {
-        let rules = format!("{RAISE} durable table kept(k: u64); kept(k) <= get(k); {way}");
+        let rules = format!("{RAISE} durable table kept(k: u64); kept(k) <= get(k); {option}");
         check(&node(&rules), "k", Err(("partial.durable", at)));
     }
 }
@@ -272,7 +272,7 @@ fn a_ghost_that_would_be_copied_is_left_out() {
         ghost table under(k: u64, b: u64); under(k, b) <= set(k, ..), tops(b);";
     let p = parse(&node(&format!("{RAISE} {ghosts}")));
     let done = partial(&p, role(&p, "node"), "k", "order").unwrap_or_else(|why| panic!("{}", why.diagnostic));
-    let left_out = |said: &Assumption| matches!(said, Assumption::Unchecked { state, .. } if state == "tops");
+    let left_out = |text: &Assumption| matches!(text, Assumption::Unchecked { state, .. } if state == "tops");
     assert!(done.justification.assumptions.iter().any(left_out));
     assert!(!anabranch_lang::print::print(&done.protocol).contains("under(k, b) <="));
 }

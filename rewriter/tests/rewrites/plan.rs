@@ -81,9 +81,9 @@ fn shipped(text: &str) -> anabranch_lang::ir::Protocol {
 
 /// Chooses and applies a plan, and returns the title of each step.
 fn chosen(text: &str) -> Vec<String> {
-    let base = shipped(text);
-    let plan = auto::choose(&base);
-    let derivation = apply(&base, &plan).unwrap_or_else(|stuck| panic!("{}", stuck.refusal.diagnostic));
+    let original = shipped(text);
+    let plan = auto::choose(&original);
+    let derivation = apply(&original, &plan).unwrap_or_else(|stuck| panic!("{}", stuck.refusal.diagnostic));
     derivation.steps.iter().map(|step| step.justification.title.clone()).collect()
 }
 
@@ -114,12 +114,12 @@ fn parts_must_take_work_with_them() {
         at node { var sum(n: u64) = 0; event took(choose(req)) <= put(req, _);
         on took(req), put(req, k), sum(n) { sum(n ^ k) <+; } event done(req, n) <= took(req), sum(n);
         reply put(req, n) <~ done(req, n); }";
-    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
-    assert_eq!(auto::choose(&base).steps, []);
+    let original = anabranch_lang::parse_str(text).protocol.expect("no errors");
+    assert_eq!(auto::choose(&original).steps, []);
     // An expensive function makes the split worthwhile.
     let text = text.replace("reply put(req, n)", "reply put(req, slowly(n))");
-    let base = anabranch_lang::parse_str(&text).protocol.expect("no errors");
-    let steps = auto::choose(&base).steps;
+    let original = anabranch_lang::parse_str(&text).protocol.expect("no errors");
+    let steps = auto::choose(&original).steps;
     assert!(steps.iter().any(|s| s.rewrite.name() != "cohash"), "{steps:#?}");
 }
 
@@ -130,8 +130,8 @@ fn each_request_has_one_answer() {
         at node { event done(add: bool, req: Req, n: u64);
         done(false, req, k) <= put(req, k); done(true, req, k) <= add(req, k);
         reply put(req, n) <~ done(false, req, n); reply add(req, n) <~ done(true, req, n); }";
-    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
-    let steps = auto::choose(&base).steps;
+    let original = anabranch_lang::parse_str(text).protocol.expect("no errors");
+    let steps = auto::choose(&original).steps;
     assert!(steps.iter().all(|s| s.rewrite.name() == "cohash"), "{steps:#?}");
 }
 
@@ -144,8 +144,8 @@ fn auto_makes_no_assumption_about_keys() {
         table hits(k: u64 => n: u64); hits(k, 1) <+ got(k), !hits(k, _);
         on got(k), hits(k, n), let m = n + 1 { hits(k, m) <+; third(k) @ s <~ sink(s), if n == 2; } }
         at sink { table all(k: u64); all(k) <= third(k); }";
-    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
-    let steps = auto::choose(&base).steps;
+    let original = anabranch_lang::parse_str(text).protocol.expect("no errors");
+    let steps = auto::choose(&original).steps;
     assert!(steps.iter().all(|s| s.rewrite.name() != "echo"), "{steps:#?}");
 }
 

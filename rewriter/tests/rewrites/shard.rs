@@ -93,8 +93,8 @@ fn a_state_machine_gives_the_key_and_membership_names_its_shard() {
     let paxos = shipped("multi_paxos");
     assert_eq!(candidates(&paxos), [ShardKey::Machine("kv".into())]);
     let sharded = fires(shard(&paxos, &Shard::by("kv.key"))).protocol;
-    let said = consequences(&sharded).join("\n");
-    assert!(said.contains("`NotSent`. That applies to `submit`, `read`") && said.contains("`membership`"));
+    let text = consequences(&sharded).join("\n");
+    assert!(text.contains("`NotSent`. That applies to `submit`, `read`") && text.contains("`membership`"));
     // Responses still leave before the replica's sync.
     assert_eq!(print(&sharded).matches(" early;").count(), 2);
 }

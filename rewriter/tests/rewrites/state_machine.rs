@@ -98,8 +98,8 @@ fn clocks() {
 reply look(r, 1) <~ look(r, v), held(v); reply look(r, 0) <~ look(r, v), !held(v);";
     let out = fires(state_machine(&parse(&program(lease)), &Cut::new("server", "part", &["held", "look"])));
     assert!(assumed(&out).iter().any(|text| text.contains("how soon `over` fires")), "{:?}", assumed(&out));
-    let told = format!("{lease} told(now_ms()) @ sink.at(0) <~ taken(..);");
-    against(&told, &["held", "look"], "clock", "held(v) <- over(v)");
+    let reported = format!("{lease} told(now_ms()) @ sink.at(0) <~ taken(..);");
+    against(&reported, &["held", "look"], "clock", "held(v) <- over(v)");
     // A message also reveals that the timer has fired.
     let sends = |rules: &str| rules.replace("held(v) <- over(v);", "told(v) @ sink.at(0) <~ over(v);");
     let out = fires(state_machine(
@@ -108,7 +108,7 @@ reply look(r, 1) <~ look(r, v), held(v); reply look(r, 0) <~ look(r, v), !held(v
     ));
     assert!(assumed(&out).iter().any(|text| text.contains("how soon `over` fires")), "{:?}", assumed(&out));
     against(
-        &sends(&told).replace("after 10s", "every 10s"),
+        &sends(&reported).replace("after 10s", "every 10s"),
         &["held", "look", "told#0"],
         "clock",
         "told(v) @",

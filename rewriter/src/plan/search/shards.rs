@@ -15,12 +15,12 @@ const SPREADS: f64 = 0.2;
 impl Search<'_> {
     /// Replaces a result by a sharded protocol, if that is permitted and clearly better.
     pub(super) fn or_sharded(&self, mut found: Found, limits: &Limits) -> Found {
-        let base = &self.subject.base;
+        let original = &self.subject.original;
         let shards = limits.nodes.map_or(PARTITIONS, |budget| budget / self.one_shard().nodes.max(1));
         // A protocol that is sharded already needs no step.
-        let mut options = Vec::from_iter(base.is_sharded().then(|| (None, Vec::new(), base.clone())));
-        for step in shard::candidates(base).into_iter().map(Shard::by) {
-            let Ok(done) = shard::shard(base, &step) else { continue };
+        let mut options = Vec::from_iter(original.is_sharded().then(|| (None, Vec::new(), original.clone())));
+        for step in shard::candidates(original).into_iter().map(Shard::by) {
+            let Ok(done) = shard::shard(original, &step) else { continue };
             options.push((Some(Rewrite::Shard(step)), done.justification.assumptions, done.protocol));
         }
         options.retain(|(.., sharded)| self.hottest(sharded) < SKEWED);
@@ -31,9 +31,9 @@ impl Search<'_> {
                 && step.iter().all(|step| limits.permit(step, &assumptions, &mut found.withheld))
             {
                 let mut plan = self.plan(&self.unchanged());
-                plan.name = format!("{}_sharded", base.name);
+                plan.name = format!("{}_sharded", original.name);
                 plan.steps = step.into_iter().map(|rewrite| Step { rewrite, place: 0..0 }).collect();
-                for role in &base.roles {
+                for role in &original.roles {
                     plan.roles.entry(role.name.clone()).or_default().partitions = Some(shards);
                 }
                 return Found { plan, prediction, assumptions: assumptions.into_iter().collect(), ..found };
@@ -65,7 +65,7 @@ impl Search<'_> {
             .values()
             .copied()
             .max()
-            .filter(|_| self.subject.base.is_sharded())
+            .filter(|_| self.subject.original.is_sharded())
             .unwrap_or(1)
     }
 

@@ -17,7 +17,7 @@ use std::cmp::Reverse;
 
 /// The key that comes closest to partitioning a role, with its obstacles.
 #[derive(Clone, Debug)]
-pub struct Near {
+pub struct NearestKey {
     /// The key that partitions the role once the refused rules are removed; `None` if no such key is known.
     pub key: Option<String>,
     /// The key that the refusals concern, unless they rule out every key.
@@ -35,22 +35,22 @@ const ALONE: [&str; 6] = ["start", "clock", "ends", "place", "agree", "head"];
 
 /// Finds the key that the fewest rules prevent, or examines the `given` key. Call this only if no such key partitions
 /// the role.
-pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
+pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> NearestKey {
     let (mut rest, mut bare) = (p.clone(), p.clone());
     let mut refusals = Vec::new();
     // First, the obstacles that do not depend on the key.
     loop {
-        let found = check::owed(&Uses::of(&bare, role)).err();
+        let found = check::key_independent_checks(&Uses::of(&bare, role)).err();
         let Some(refusal) = found else { break };
-        if let Some(shed) = super::ghosts::shed(&bare, &refusal) {
-            bare = shed.protocol;
+        if let Some(without_ghost) = super::ghosts::without_ghost(&bare, &refusal) {
+            bare = without_ghost.protocol;
             continue;
         }
         if refusal.item.name != "clock" {
             leave_out(&mut rest, role, refusal.diagnostic.primary.0);
         }
         if !put(&mut refusals, &mut bare, role, *refusal) {
-            return Near { key: None, tried: None, refusals };
+            return NearestKey { key: None, tried: None, refusals };
         }
     }
     if let Some(key) = given {
@@ -62,7 +62,7 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
         let before = if is_natural(p, role, &can.key) { Vec::new() } else { keys_of(with_clocks(p, role)) };
         let mut keys = before.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also));
         let key = keys.find(|key| is_natural(p, role, key) && matches!(judge(&rest, role, key), Some(Ok(_))));
-        return Near { key: key.or(Some(can.key.clone())), tried: None, refusals };
+        return NearestKey { key: key.or(Some(can.key.clone())), tried: None, refusals };
     }
     // Obstacles only matter for keys that a user would want: first a column of all inputs, then one that requests are
     // spread by; never `req`.
@@ -88,25 +88,26 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     if keys.iter().any(is_sent) {
         keys.retain(|key| is_sent(key) || p.relations.iter().any(|r| spreads(r, key)));
     }
-    let all: Vec<Near> =
+    let all: Vec<NearestKey> =
         keys.into_iter().take(KEYS).map(|key| along(rest.clone(), role, key, refusals.clone())).collect();
-    let wanted =
-        |near: &&Near| near.tried.as_ref().is_some_and(|key| p.relations.iter().any(|r| spreads(r, key)));
-    let natural = |near: &&Near| near.key.as_ref().is_some_and(|key| is_natural(p, role, key));
+    let is_requested = |near: &&NearestKey| {
+        near.tried.as_ref().is_some_and(|key| p.relations.iter().any(|r| spreads(r, key)))
+    };
+    let natural = |near: &&NearestKey| near.key.as_ref().is_some_and(|key| is_natural(p, role, key));
     let nearest = all.iter().filter(natural).min_by_key(|near| near.refusals.len());
     let other = || all.iter().find(|near| near.key.as_ref().is_some_and(|key| keys_a_table(p, role, key)));
-    let best = all.first().filter(wanted).or(nearest).or_else(other);
+    let best = all.first().filter(is_requested).or(nearest).or_else(other);
     // If no key comes close, the user most likely wants the key that requests are spread by.
-    match best.or(all.iter().find(wanted)).or(all.first()) {
+    match best.or(all.iter().find(is_requested)).or(all.first()) {
         Some(near) => all_obstacles(&rest, role, near.clone(), refusals),
-        None => Near { key: None, tried: None, refusals },
+        None => NearestKey { key: None, tried: None, refusals },
     }
 }
 
 /// Extends the obstacles of a key beyond those that one rule causes. `known` has those that do not depend on the key.
 ///
 /// A relation that lacks the key is taken to be available in every partition, and the rest is looked at again.
-fn all_obstacles(p: &Protocol, role: RoleId, near: Near, mut known: Vec<Refusal>) -> Near {
+fn all_obstacles(p: &Protocol, role: RoleId, near: NearestKey, mut known: Vec<Refusal>) -> NearestKey {
     let (None, Some(key)) = (&near.key, &near.tried) else { return near };
     let (mut p, mut has_copies) = (p.clone(), false);
     while let Some(Err(refusal)) = judge(&p, role, key) {
@@ -135,7 +136,7 @@ fn all_obstacles(p: &Protocol, role: RoleId, near: Near, mut known: Vec<Refusal>
             break;
         }
     }
-    Near { refusals: known, ..near }
+    NearestKey { refusals: known, ..near }
 }
 
 fn set_aside(p: &mut Protocol, rel: RelId) {
@@ -164,7 +165,7 @@ fn keys_a_table(p: &Protocol, role: RoleId, key: &str) -> bool {
 }
 
 /// Collects the obstacles to one key.
-fn along(mut p: Protocol, role: RoleId, key: String, mut refusals: Vec<Refusal>) -> Near {
+fn along(mut p: Protocol, role: RoleId, key: String, mut refusals: Vec<Refusal>) -> NearestKey {
     let does = loop {
         match judge(&p, role, &key) {
             Some(Err(refusal)) => {
@@ -175,7 +176,7 @@ fn along(mut p: Protocol, role: RoleId, key: String, mut refusals: Vec<Refusal>)
             verdict => break verdict.is_some(),
         }
     };
-    Near { key: does.then(|| key.clone()), tried: Some(key), refusals }
+    NearestKey { key: does.then(|| key.clone()), tried: Some(key), refusals }
 }
 
 fn with_clocks(p: &Protocol, role: RoleId) -> Uses<'_> {
@@ -184,8 +185,8 @@ fn with_clocks(p: &Protocol, role: RoleId) -> Uses<'_> {
 
 fn judge(p: &Protocol, role: RoleId, key: &str) -> Option<Result<Justification, Box<Refusal>>> {
     let mut uses = with_clocks(p, role);
-    let owed = check::owed(&uses);
-    let found = candidate(p, &mut uses, &owed, key)?;
+    let key_independent_checks = check::key_independent_checks(&uses);
+    let found = candidate(p, &mut uses, &key_independent_checks, key)?;
     Some(found.verdict)
 }
 
