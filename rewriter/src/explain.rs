@@ -10,12 +10,11 @@ pub use alternatives::{Alternative, alternatives, alternatives_text};
 pub use table::table;
 
 use crate::analysis::arguments::sent_by_clients;
-use crate::cuts::{self, Costs, DECOUPLINGS};
 use crate::plan::profile::is_skewed;
 use crate::plan::traffic::Traffic;
-use crate::plan::{Plan, Rewrite, Step, apply_rewrite, file};
+use crate::plan::{Rewrite, apply_rewrite, file};
 use crate::routing::is_input;
-use crate::{Cut, Item, Justification, Naming, Refusal, carry, cohash, functional, monotone};
+use crate::{Cut, Decoupling, Item, Justification, Naming, Refusal, carry, cohash, cuts, partial};
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::query;
 use anabranch_lang::ir::{Head, Hole, Protocol, Relation, RelationKind, Role, RoleId, Rule, Version};
@@ -94,24 +93,32 @@ impl RewriteOption {
     /// The steps to write into a plan.
     pub fn step(&self) -> String {
         let all = self.before.iter().chain([&self.rewrite]);
-        let steps = all.map(|rewrite| Step { rewrite: rewrite.clone(), place: 0..0 }).collect();
-        let text = file::write(&Plan { steps, name: "scaled".into(), ..Plan::default() });
-        text.split_once("\n\n").map_or(String::new(), |(_, step)| step.to_owned())
+        Vec::from_iter(all.map(file::write_step)).join("\n")
+    }
+
+    /// Whether it moves single rules of a head, which its title writes as `name#0`.
+    pub fn moves_single_rules(&self) -> bool {
+        matches!(&self.rewrite, Rewrite::Split(_, cut) if cut.heads.iter().any(|moved| moved.rule.is_some()))
     }
 
     /// Whether it partitions the role, rather than splitting it.
     pub fn partitions(&self) -> bool {
-        matches!(self.rewrite, Rewrite::Cohash { .. } | Rewrite::Partial { .. })
+        self.rewrite.is_partitioning()
     }
 
     /// Whether the rewrite pays off by itself: it reduces a node's work, and makes no response wait.
     pub fn relieves(&self) -> bool {
-        let costs = cuts::named(self.rewrite.name()).map_or(Costs::Nothing, |(.., costs)| *costs);
+        let decoupling = match self.rewrite {
+            Rewrite::Split(decoupling, _) => Some(decoupling),
+            _ => None,
+        };
         match self.gain {
             Some(Gain::Keys { .. }) => true,
             // The executor's ordered steps may be what prevents partitioning the remaining part.
-            Some(Gain::Part { .. }) if self.rewrite.name() == crate::in_order::NAME => true,
-            Some(Gain::Part { relieves, .. }) => relieves > 0 && costs != Costs::Time,
+            Some(Gain::Part { .. }) if decoupling == Some(Decoupling::InOrder) => true,
+            Some(Gain::Part { relieves, .. }) => {
+                relieves > 0 && !decoupling.is_some_and(Decoupling::delays_responses)
+            }
             None => false,
         }
     }
@@ -128,7 +135,7 @@ const KEYS_SEQUENCED: usize = 4;
 /// monotone rewrite, which requires least of the rules, and the items that fail for the others. A key that co-hashing
 /// refuses is tried with a sequencer.
 pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
-    let mut ways = Vec::new();
+    let mut options = Vec::new();
     let mut candidates = cohash::find_keys(p, role);
     candidates.sort_by_cached_key(|key| key.verdict.is_err() || is_skewed(p, &key.routings));
     let refused =
@@ -136,12 +143,12 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
     let mut likely: Vec<String> = refused.cloned().collect();
     let sent = sent_by_clients(p, role);
     likely.sort_by_cached_key(|key| {
-        let is_natural = cohash::near::is_natural(p, role, key);
+        let is_natural = cohash::nearest_key::is_natural(p, role, key);
         Reverse((is_natural && sent.contains(key), is_natural, cohash::known(p, role, key)))
     });
     likely.truncate(KEYS_SEQUENCED);
     for candidate in candidates {
-        ways.extend(key_ways(
+        options.extend(key_options(
             p,
             role,
             [vec![candidate.key], candidate.also].concat(),
@@ -149,28 +156,31 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
             candidate.verdict,
         ));
     }
-    ways.sort_by_key(
-        |way| matches!(&way.rewrite, Rewrite::Partial { key, .. } if is_only_request_id(p, role, key)),
+    options.sort_by_key(
+        |option| matches!(&option.rewrite, Rewrite::Partial { key, .. } if is_only_request_id(p, role, key)),
     );
-    if !ways.iter().any(|way| way.rewrite.name() == cohash::NAME && way.verdict.is_ok()) {
+    if !options
+        .iter()
+        .any(|option| matches!(option.rewrite, Rewrite::Cohash { .. }) && option.verdict.is_ok())
+    {
         // `carry` costs less than a sequencer.
-        ways.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
+        options.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
     }
     let (traffic, names) = (Traffic::of(p), Names::of(p));
     let mut all: Vec<(usize, Cut)> = cuts::cuts(p, &p.role(role).name).into_iter().enumerate().collect();
     all.sort_by_cached_key(|(_, cut)| Reverse(traffic.saving(cut)));
     all.truncate(CUTS_EXAMINED);
     all.sort();
-    ways.extend(all.iter().filter_map(|(_, cut)| split_way(p, role, &traffic, &names, cut)));
-    ways.sort_by_key(|way| match way.gain {
-        _ if way.partitions() => (0, Reverse(0)),
+    options.extend(all.iter().filter_map(|(_, cut)| split_option(p, role, &traffic, &names, cut)));
+    options.sort_by_key(|option| match option.gain {
+        _ if option.partitions() => (0, Reverse(0)),
         Some(Gain::Part { relieves, .. }) => (1, Reverse(relieves)),
         _ => (2, Reverse(0)),
     });
-    ways
+    options
 }
 
-fn split_way(
+fn split_option(
     p: &Protocol,
     role: RoleId,
     traffic: &Traffic<'_>,
@@ -180,22 +190,22 @@ fn split_way(
     let moved: Vec<String> = cut.heads.iter().map(|h| format!("`{h}`")).collect();
     let titled = |name: &str| format!("{name}: split {} off {}", moved.join(", "), cut.role);
     let gain = |relieves: i64, after: &Protocol| Some(part(p, role, traffic, cut, relieves, after));
-    let (mut told, mut also): (Option<RewriteOption>, Vec<Item>) = (None, Vec::new());
-    for (name, _, costs) in DECOUPLINGS {
-        let (rewrite, title) = (Rewrite::Split(name, cut.clone()), titled(name));
+    let (mut refused, mut also): (Option<RewriteOption>, Vec<Item>) = (None, Vec::new());
+    for decoupling in Decoupling::ALL {
+        let (rewrite, title) = (Rewrite::Split(decoupling, cut.clone()), titled(decoupling.name()));
         match apply_rewrite(p, &rewrite) {
             Ok(done) => {
                 // `general` is an assumption, so it is proposed only where it is needed.
-                let plain = Rewrite::Split(name, Cut { general: false, ..cut.clone() });
-                let needless = *costs != Costs::Time || apply_rewrite(p, &plain).is_ok();
+                let plain = Rewrite::Split(decoupling, Cut { general: false, ..cut.clone() });
+                let needless = !decoupling.delays_responses() || apply_rewrite(p, &plain).is_ok();
                 let rewrite = if needless { plain } else { rewrite };
                 let gain = gain(traffic.saving(cut), &done.protocol);
                 let verdict = Ok(done.justification);
                 return Some(RewriteOption { rewrite, before: None, title, verdict, also: Vec::new(), gain });
             }
-            Err(refusal) if *name == monotone::NAME => {
+            Err(refusal) if decoupling == Decoupling::Monotone => {
                 let verdict = Err(refusal);
-                told = Some(RewriteOption {
+                refused = Some(RewriteOption {
                     rewrite,
                     before: None,
                     title,
@@ -205,14 +215,14 @@ fn split_way(
                 });
             }
             // Few programs have an in-order executor, so this refusal is not informative.
-            Err(_) if *name == crate::in_order::NAME => {}
+            Err(_) if decoupling == Decoupling::InOrder => {}
             Err(refusal) => also.push(refusal.item),
         }
     }
     // A sending rule may be able to move if its contents are first computed into an event.
     if let Some((naming, named)) = named(p, names, cut) {
         let relieves = Traffic::of(&named).saving(cut);
-        let rewrite = Rewrite::Split(functional::NAME, cut.clone());
+        let rewrite = Rewrite::Split(Decoupling::Functional, cut.clone());
         if relieves > 0
             && let Ok(done) = apply_rewrite(&named, &rewrite)
         {
@@ -221,7 +231,7 @@ fn split_way(
             return Some(RewriteOption { rewrite, before, title, verdict, also: Vec::new(), gain });
         }
     }
-    told.map(|way| RewriteOption { also, ..way })
+    refused.map(|option| RewriteOption { also, ..option })
 }
 
 /// If a cut moves only one message or response: the naming step that gives it an event, and the resulting protocol.
@@ -276,7 +286,7 @@ fn rules(p: &Protocol, role: RoleId) -> usize {
 }
 
 /// Reports co-hashing by `keys`, which share one verdict. If it is refused, tries each `likely` key with a sequencer.
-fn key_ways(
+fn key_options(
     p: &Protocol,
     role: RoleId,
     keys: Vec<String>,
@@ -295,23 +305,23 @@ fn key_ways(
     if whole.verdict.is_ok() {
         return vec![whole];
     }
-    let mut ways = vec![whole];
+    let mut options = vec![whole];
     let mut refused: Vec<Item> = Vec::new();
-    for way in keys
+    for option in keys
         .iter()
         .filter(|key| likely.contains(key))
         .map(|key| sequenced(p, role, key))
-        .filter(|way| !is_needless(way))
+        .filter(|option| !is_needless(option))
     {
         // One refusal of a kind is enough.
-        match &way.verdict {
+        match &option.verdict {
             Err(refusal) if refused.contains(&refusal.item) => continue,
             Err(refusal) => refused.push(refusal.item),
             Ok(_) => {}
         }
-        ways.push(way);
+        options.push(option);
     }
-    ways
+    options
 }
 
 /// Whether a key is `req`, and no message or table has it. A sequencer would then hold all state, so other keys come first.
@@ -326,7 +336,7 @@ pub(crate) fn is_only_request_id(p: &Protocol, role: RoleId, key: &str) -> bool 
 /// Tries a key with `carry`.
 fn carried(p: &Protocol, role: RoleId, key: &str) -> RewriteOption {
     let (name, all) = (&p.role(role).name, rules(p, role));
-    let rewrite = carry::step(name, key, Default::default());
+    let rewrite = Rewrite::carry(name, key);
     let verdict = apply_rewrite(p, &rewrite).map(|done| done.justification);
     let gain = verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
     let title = format!("partition {name} by {key}, carrying rows between two keys");
@@ -345,14 +355,15 @@ fn sequenced(p: &Protocol, role: RoleId, key: &str) -> RewriteOption {
 }
 
 /// Whether the refusal only says that a sequencer would not help, which is not worth reporting.
-fn is_needless(way: &RewriteOption) -> bool {
-    way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "needless")
+fn is_needless(option: &RewriteOption) -> bool {
+    option.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "needless")
 }
 
 /// The number of rules that a sequencer runs: its own, and the sealed rules that send.
 fn led(p: &Protocol, justification: &Justification) -> usize {
     let led = justification.established.iter().flat_map(|e| {
-        let (own, sealed) = (e.item.to_string() == "partial.independent", e.item.rewrite == "sealing");
+        let (own, sealed) =
+            (e.item == Item { rewrite: partial::NAME, name: "independent" }, e.item.rewrite == "sealing");
         e.rules.iter().filter(move |id| own || sealed && sends(&p.rules[id.index()]))
     });
     led.collect::<BTreeSet<_>>().len()
@@ -364,9 +375,9 @@ pub(crate) fn sequencer(p: &Protocol, role: &str) -> String {
 }
 
 /// The parts of a split that can be partitioned, each with its finest key that is not skewed.
-fn keys_after(p: &Protocol, way: &RewriteOption) -> Option<Vec<(String, String)>> {
-    let Rewrite::Split(_, cut) = &way.rewrite else { return None };
-    let mut steps = way.before.iter().chain([&way.rewrite]);
+fn keys_after(p: &Protocol, option: &RewriteOption) -> Option<Vec<(String, String)>> {
+    let Rewrite::Split(_, cut) = &option.rewrite else { return None };
+    let mut steps = option.before.iter().chain([&option.rewrite]);
     let after =
         steps.try_fold(p.clone(), |p, step| apply_rewrite(&p, step).map(|done| done.protocol)).ok()?;
     let halves =
@@ -388,7 +399,7 @@ pub struct Outlook {
     /// Whether the role is already partitioned.
     pub partitioned: bool,
     /// All candidate rewrites, as [`rewrite_options`] returns them.
-    pub ways: Vec<RewriteOption>,
+    pub options: Vec<RewriteOption>,
     /// The key that would partition the role without the rules that the first obstacles name.
     pub nearly: Option<String>,
     /// The key that those obstacles concern, unless they rule out every key.
@@ -416,8 +427,10 @@ pub struct Obstacle {
     pub whole: bool,
     /// The partitionings that it rules out, by title.
     pub keys: Vec<String>,
+    /// The keys of those partitionings that have a sequencer.
+    sequenced_keys: Vec<String>,
     /// The splits that it prevents, each as the heads that would move.
-    pub splits: Vec<String>,
+    pub splits: Vec<HeadList>,
 }
 
 impl Obstacle {
@@ -428,15 +441,14 @@ impl Obstacle {
             true => vec![format!("partitioning {}{by}", role.role)],
             false => self.keys.clone(),
         };
-        let all = role.ways.iter().filter(|way| !way.partitions()).count();
+        let all = role.options.iter().filter(|option| !option.partitions()).count();
         let n = self.splits.len();
         if n > 1 && n == all {
             out.push(format!("all {n} ways to split {}", role.role));
         } else {
             // Different rules of one head have the same name here.
             let mut seen = BTreeSet::new();
-            let is_other = |heads: &&'_ String| seen.insert(heads.split(" and ").next().map(String::from));
-            let splits: Vec<&String> = self.splits.iter().filter(is_other).collect();
+            let splits = Vec::from_iter(self.splits.iter().filter(|heads| seen.insert(heads.shown.clone())));
             out.extend(splits.iter().take(named).map(|heads| format!("splitting off just {heads}")));
             out.extend((splits.len() > named).then(|| format!("{} other splits", splits.len() - named)));
         }
@@ -451,12 +463,11 @@ impl Refusal {
     /// A warning to show with the advice. Following advice edits the rules, and no check compares that edit with the
     /// original.
     pub fn caution(&self) -> Option<&'static str> {
-        let help = self.diagnostic.help.as_deref()?;
         let keeps_behaviour = matches!(
             self.item.name,
             "key" | "types" | "cut" | "needless" | "divided" | "checks" | "bug" | "keyed" | "whole"
         );
-        (!keeps_behaviour && !help.contains("change behaviour") && !help.contains("changes behaviour"))
+        (self.diagnostic.help.is_some() && !keeps_behaviour && !self.help_warns)
             .then_some("this edit may change behaviour: compare the result with `verify --against`")
     }
 }
@@ -473,25 +484,28 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         let verdict = apply_rewrite(p, &rewrite).map(|done| done.justification);
         let carried =
             (verdict.is_err() && !carry::inputs(p, role, key).is_empty()).then(|| carried(p, role, key));
-        key_ways(p, role, vec![key.into()], &[key.into()], verdict).into_iter().chain(carried).collect()
+        key_options(p, role, vec![key.into()], &[key.into()], verdict).into_iter().chain(carried).collect()
     };
-    let mut ways = key.map_or_else(|| rewrite_options(p, role), only);
+    let mut options = key.map_or_else(|| rewrite_options(p, role), only);
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
     let (partitioned, mut then) = (p.role(role).partitioned, BTreeMap::new());
-    if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
-        let best = ways.iter().filter(|way| way.verdict.is_ok() && way.relieves()).take(table::SPLITS);
-        then.extend(best.filter_map(|way| Some((way.title.clone(), keys_after(p, way)?))));
+    if !partitioned && !options.iter().any(|option| option.partitions() && option.verdict.is_ok()) {
+        let best =
+            options.iter().filter(|option| option.verdict.is_ok() && option.relieves()).take(table::SPLITS);
+        then.extend(best.filter_map(|option| Some((option.title.clone(), keys_after(p, option)?))));
         let near = cohash::near(p, role, key);
         (nearly, tried) = (near.key, near.tried);
         near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
         // The key that the obstacles concern may not have been tried with a sequencer yet.
         let sequenced = tried.as_ref().map(|key| sequenced(p, role, key));
-        ways.extend(
-            sequenced.filter(|way| !is_needless(way) && ways.iter().all(|other| other.title != way.title)),
-        );
+        options.extend(sequenced.filter(|option| {
+            !is_needless(option) && options.iter().all(|other| other.title != option.title)
+        }));
     }
-    let plainly = |way: &RewriteOption| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok();
-    if !partitioned && obstacles.is_empty() && !ways.iter().any(plainly) {
+    let plainly = |option: &RewriteOption| {
+        matches!(option.rewrite, Rewrite::Cohash { .. } | Rewrite::Carry { .. }) && option.verdict.is_ok()
+    };
+    if !partitioned && obstacles.is_empty() && !options.iter().any(plainly) {
         // A small edit may make the sequencer unnecessary.
         let near = cohash::near(p, role, key);
         let requested = |key: &String| {
@@ -499,9 +513,9 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             p.relations.iter().any(|r| r.role == Some(role) && by(r))
         };
         let offered = |key: &String| {
-            ways.iter().any(|way| {
-                way.verdict.is_ok()
-                    && matches!(&way.rewrite, Rewrite::Partial { key: other, .. } if other == key)
+            options.iter().any(|option| {
+                option.verdict.is_ok()
+                    && matches!(&option.rewrite, Rewrite::Partial { key: other, .. } if other == key)
             })
         };
         if near.key.is_some() || near.tried.as_ref().is_some_and(|key| requested(key) && !offered(key)) {
@@ -509,41 +523,46 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
         }
     }
-    let splits = |way: &RewriteOption, cut: &Cut| {
-        way.verdict.is_ok() && matches!(&way.rewrite, Rewrite::Split(_, other) if heads(other) == heads(cut))
+    let splits = |option: &RewriteOption, cut: &Cut| {
+        option.verdict.is_ok()
+            && matches!(&option.rewrite, Rewrite::Split(_, other) if HeadList::of(other) == HeadList::of(cut))
     };
-    for way in &ways {
-        let Err(refusal) = &way.verdict else { continue };
+    for option in &options {
+        let Err(refusal) = &option.verdict else { continue };
         let obstacle = obstacle(&mut obstacles, refusal, false);
-        match &way.rewrite {
+        match &option.rewrite {
             // A cut that separates the rules of one head was a bad candidate, and says nothing about the program.
             Rewrite::Split(_, cut)
-                if refusal.item.name == "heads" || ways.iter().any(|way| splits(way, cut)) => {}
-            Rewrite::Split(_, cut) => obstacle.splits.push(heads(cut)),
-            _ => obstacle.keys.push(way.title.clone()),
+                if refusal.item.name == "heads" || options.iter().any(|option| splits(option, cut)) => {}
+            Rewrite::Split(_, cut) => obstacle.splits.push(HeadList::of(cut)),
+            Rewrite::Partial { key, .. } => {
+                obstacle.keys.push(option.title.clone());
+                obstacle.sequenced_keys.push(key.clone());
+            }
+            _ => obstacle.keys.push(option.title.clone()),
         }
     }
     obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty() && key.is_none());
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
     // Without a key that clients send, state that all inputs share is the purpose of the role.
-    let is_keyless = |o: &&mut Obstacle| {
-        o.whole && o.refusal.diagnostic.labels.iter().any(|(_, text)| text == cohash::check::KEYLESS)
-    };
-    if !ways.iter().any(|way| way.partitions() && way.verdict.is_ok())
+    if !options.iter().any(|option| option.partitions() && option.verdict.is_ok())
         && sent_by_clients(p, role).is_empty()
-        && let Some(shared) = obstacles.iter_mut().find(is_keyless)
+        && let Some(at) = obstacles.iter().position(|o| o.whole && o.refusal.is_keyless)
     {
-        shared.refusal.diagnostic.help = Some(UNDIVIDED.into());
-        obstacles.retain(|o| !o.whole || o.refusal.diagnostic.help.as_deref() == Some(UNDIVIDED));
+        let mut shared = obstacles.remove(at);
+        (shared.refusal.diagnostic.help, shared.refusal.help_warns) = (Some(UNDIVIDED.into()), true);
+        obstacles.retain(|o| !o.whole);
+        obstacles.insert(0, shared);
         tried = None;
     }
-    for diagnostic in obstacles.iter_mut().map(|o| &mut o.refusal.diagnostic) {
+    for Refusal { diagnostic, help_warns, .. } in obstacles.iter_mut().map(|o| &mut o.refusal) {
         // All rules of a library module have the source location of the module's name, and users cannot edit them.
         let name = diagnostic.primary.0.source_text().unwrap_or_default();
         if LIBRARY.iter().any(|(module, _)| *module == name) && p.relations.iter().all(|r| r.name != name) {
             // The cause may be a rule of the user's.
             let is_own =
                 diagnostic.labels.iter().any(|(at, _)| at.start().line != diagnostic.primary.0.start().line);
+            *help_warns &= is_own;
             let first =
                 diagnostic.help.take().filter(|_| is_own).map_or(String::new(), |help| help + "; or, as ");
             diagnostic.help = Some(
@@ -554,21 +573,21 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             );
         }
     }
-    let by_id = |way: &RewriteOption| match &way.rewrite {
+    let by_id = |option: &RewriteOption| match &option.rewrite {
         Rewrite::Cohash { key, .. } | Rewrite::Partial { key, .. } => {
             let mut columns = p.relations.iter().filter(|r| r.role == Some(role)).flat_map(|r| &r.columns);
             columns.any(|c| c.name == *key && c.ty.0.to_string() == "Id")
         }
         _ => false,
     };
-    let best = ways.iter().find(|way| way.partitions() && way.verdict.is_ok());
+    let best = options.iter().find(|option| option.partitions() && option.verdict.is_ok());
     let spread = if best.is_some_and(by_id) { ids_spread_by(p) } else { BTreeSet::new() };
-    let after = best.and_then(|way| apply_rewrite(p, &way.rewrite).ok());
+    let after = best.and_then(|option| apply_rewrite(p, &option.rewrite).ok());
     let share_fate = after.is_some_and(|done| done.protocol.role(role).shares_fate);
     Outlook {
         role: p.role(role).name.clone(),
         partitioned,
-        ways,
+        options,
         nearly,
         tried,
         then,
@@ -581,7 +600,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
 /// The columns that route generated ids, and may have few values. An id is routed like the first column of the event
 /// that generates it.
 fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
-    let draws = |rule: &&Rule| {
+    let generates_value = |rule: &&Rule| {
         query::exprs(rule).into_iter().flat_map(query::holes).any(|hole| *hole == Hole::Unique)
     };
     let first = |rule: &Rule| {
@@ -591,7 +610,7 @@ fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
         let column = event.columns.first().filter(|c| !matches!(&*c.ty.0.to_string(), "Req" | "Id"))?;
         Some(format!("{}({})", event.name, column.name))
     };
-    p.rules.iter().filter(draws).filter_map(first).collect()
+    p.rules.iter().filter(generates_value).filter_map(first).collect()
 }
 
 /// Finds or adds the obstacle for a refusal: the one with the same item and message, at any location. An obstacle to
@@ -611,6 +630,7 @@ fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal, whole: bool) -> &
             places: Vec::new(),
             whole: false,
             keys: Vec::new(),
+            sequenced_keys: Vec::new(),
             splits: Vec::new(),
         });
         all.len() - 1
@@ -623,17 +643,33 @@ fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal, whole: bool) -> &
 }
 
 /// The heads that a cut moves, as a short list.
-fn heads(cut: &Cut) -> String {
-    const SHOWN: usize = 4;
-    let mut names: Vec<String> = Vec::new();
-    for head in &cut.heads {
-        let name = format!("`{}`", head.head);
-        if !names.contains(&name) {
-            names.push(name);
+#[derive(PartialEq, Eq, Debug)]
+pub struct HeadList {
+    /// The first few names, each in backticks.
+    shown: Vec<String>,
+    /// The number of further names.
+    more: usize,
+}
+
+impl HeadList {
+    fn of(cut: &Cut) -> HeadList {
+        const SHOWN: usize = 4;
+        let mut shown: Vec<String> = Vec::new();
+        for head in &cut.heads {
+            let name = format!("`{}`", head.head);
+            if !shown.contains(&name) {
+                shown.push(name);
+            }
         }
+        let more = shown.len().saturating_sub(SHOWN);
+        shown.truncate(SHOWN);
+        HeadList { shown, more }
     }
-    let more = names.len().saturating_sub(SHOWN);
-    names.truncate(SHOWN);
-    let shown = names.join(", ");
-    if more == 0 { shown } else { format!("{shown} and {more} more") }
+}
+
+impl fmt::Display for HeadList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown.join(", "))?;
+        if self.more > 0 { write!(f, " and {} more", self.more) } else { Ok(()) }
+    }
 }

@@ -6,7 +6,7 @@ use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_lang::print::print;
 use anabranch_rewriter::cohash::Assume;
 use anabranch_rewriter::plan::{self, Derivation, Plan, RefusedStep, Rewrite, Step};
-use anabranch_rewriter::{Cut, Naming, Outcome, cohash};
+use anabranch_rewriter::{Cut, Decoupling, Naming, Outcome, cohash};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
@@ -31,8 +31,9 @@ fn recorded(program: &Protocol, step: Rewrite, outcome: Outcome) -> Outcome {
     outcome.inspect(|_| record(program, [step]))
 }
 
-pub(crate) fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
-    plan::apply(base, plan).inspect(|_| record(base, plan.steps.iter().map(|step| step.rewrite.clone())))
+pub(crate) fn apply(original: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
+    plan::apply(original, plan)
+        .inspect(|_| record(original, plan.steps.iter().map(|step| step.rewrite.clone())))
 }
 
 macro_rules! splits {
@@ -41,15 +42,15 @@ macro_rules! splits {
             let outcome = anabranch_rewriter::$name(p, cut);
             match cut.force {
                 true => outcome,
-                false => recorded(p, Rewrite::Split(stringify!($name), cut.clone()), outcome),
+                false => recorded(p, Rewrite::Split(Decoupling::named(stringify!($name)).unwrap(), cut.clone()), outcome),
             }
         }
     )*};
 }
 splits!(asymmetric echo functional independent monotone state_machine);
 
-pub(crate) fn naming(p: &Protocol, wanted: &Naming) -> Outcome {
-    recorded(p, Rewrite::Naming(wanted.clone()), anabranch_rewriter::naming(p, wanted))
+pub(crate) fn naming(p: &Protocol, step: &Naming) -> Outcome {
+    recorded(p, Rewrite::Naming(step.clone()), anabranch_rewriter::naming(p, step))
 }
 
 pub(crate) fn cohash_by(p: &Protocol, role: RoleId, key: &str) -> Outcome {

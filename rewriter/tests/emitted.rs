@@ -1,8 +1,9 @@
 //! Checks that the checked-in scaled protocols are current. Every `*.plan.toml` under `protocols`, `benches/paper` and
 //! `examples/raft` is applied to the named protocol in its crate, and compared with the `.rs` and `.toml` beside it.
-//! `ANABRANCH_UPDATE=1` rewrites those files.
+//! `ANABRANCH_UPDATE=1` rewrites the `.rs` files. The command writes deployment files, so only their sizes are compared.
 
 use anabranch_rewriter::plan;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,7 @@ fn files(dir: &Path, out: &mut Vec<PathBuf>) {
 }
 
 /// Finds the named protocol among the files of a directory.
-fn base(dir: &Path, name: &str) -> anabranch_lang::ir::Protocol {
+fn original(dir: &Path, name: &str) -> anabranch_lang::ir::Protocol {
     let mut all = Vec::new();
     files(dir, &mut all);
     let declaration = format!("protocol {name};");
@@ -51,11 +52,11 @@ fn plans_give_what_is_checked_in() {
         let shown = path.file_name().expect("a file").to_string_lossy();
         let text = fs::read_to_string(path).expect("a plan");
         let plan = plan::parse(&text).unwrap_or_else(|e| panic!("{shown}: {e}"));
-        let base = base(
+        let original = original(
             &dir.with_file_name("src"),
             plan.protocol.as_deref().expect("plans here name their protocol"),
         );
-        let derivation = crate::accepted::apply(&base, &plan).unwrap_or_else(|stuck| {
+        let derivation = crate::accepted::apply(&original, &plan).unwrap_or_else(|stuck| {
             let before = stuck.text.unwrap_or_default();
             panic!(
                 "{shown}: step {}: {}: {}\n{before}",
@@ -64,17 +65,21 @@ fn plans_give_what_is_checked_in() {
                 stuck.refusal.diagnostic
             )
         });
-        for (ending, made) in [
-            ("rs", plan::emit::rust(&derivation, None)),
-            ("toml", plan::emit::deployment(&derivation, &plan)),
-        ] {
-            let target = dir.join(format!("{}.{ending}", plan.name));
-            if fs::read_to_string(&target).unwrap_or_default() != made {
-                if std::env::var_os("ANABRANCH_UPDATE").is_some() {
-                    fs::write(&target, made).expect("written");
-                } else {
-                    stale.push(target);
-                }
+        let (target, made) = (dir.join(format!("{}.rs", plan.name)), plan::emit::rust(&derivation, None));
+        let deployment: toml::Table =
+            fs::read_to_string(target.with_extension("toml")).expect("a file").parse().expect("TOML");
+        let size = |role: &toml::Value| {
+            let number = |key: &str| Some(role.get(key)?.as_integer()? as u32);
+            plan::Size { instances: number("instances"), partitions: number("partitions") }
+        };
+        let roles = deployment["roles"].as_table().expect("a table");
+        let written = BTreeMap::from_iter(roles.iter().map(|(name, role)| (name.as_str(), size(role))));
+        assert_eq!(written, BTreeMap::from_iter(plan::emit::sizes(&derivation, &plan)), "{shown}");
+        if fs::read_to_string(&target).unwrap_or_default() != made {
+            if std::env::var_os("ANABRANCH_UPDATE").is_some() {
+                fs::write(&target, made).expect("written");
+            } else {
+                stale.push(target);
             }
         }
     }

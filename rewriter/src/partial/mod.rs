@@ -122,17 +122,23 @@ fn partition(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome 
 
 fn divided(p: &Protocol, role: RoleId, key: &str, sequencer: &str, d: Division) -> Outcome {
     // The rules that copy state are not ghost rules, and so may not read a ghost.
-    if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
+    if let Some(ghost) = d
+        .copied_state
+        .iter()
+        .chain(&d.forwarded_events)
+        .chain(&d.aggregates)
+        .find(|rel| p.relation(**rel).ghost)
+    {
         let rest = ghosts::without(p, *ghost, ghosts::SPANS).ok_or_else(|| crossing_ghost(p, *ghost))?;
         let mut done = partition(&rest.protocol, role, key, sequencer)?;
-        done.justification.assumptions.push(rest.said);
+        done.justification.assumptions.push(rest.assumption);
         return Ok(done);
     }
     let mut p = p.clone();
-    let unchecked = ghosts::unchecked(&mut p, &(&d.copied | &d.parts));
+    let unchecked = ghosts::unchecked(&mut p, &(&d.copied_state | &d.aggregates));
     let mut justification = check::check(&p, role, &d)?;
-    let strays = Uses::of_part(&d.partitions(&p, role), role, &d.known).everywhere();
-    justification.assumptions.extend([unchecked, ghosts::unchecked(&mut p, &strays)].concat());
+    let stray_rows = Uses::of_part(&d.as_seen_by_partitions(&p, role), role, &d.dependencies).everywhere();
+    justification.assumptions.extend([unchecked, ghosts::unchecked(&mut p, &stray_rows)].concat());
     let p = &p;
     crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
     let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, &e))?;
@@ -158,13 +164,13 @@ fn divide(p: &Protocol, role: RoleId, key: &str, with_totals: bool) -> Result<Di
         let diagnostic =
             Diagnostic::error("partial", r.place.0, format!("`{}` is partitioned already", r.name))
                 .help("to change the key, partition the original");
-        return Err(Box::new(Refusal { item: item("divided"), diagnostic }));
+        return Err(Box::new(Refusal::new(item("divided"), diagnostic)));
     }
     Division::of(p, role, &Key::parse(p, role, key), with_totals).ok_or_else(|| {
         let message = format!("no relation of `{}` can be routed by `{key}`", r.name);
         let diagnostic = Diagnostic::error("partial", r.place.0, message)
             .help("a key is a column, `relation.column` or `relation by expression`");
-        Box::new(Refusal { item: item("key"), diagnostic })
+        Box::new(Refusal::new(item("key"), diagnostic))
     })
 }
 
@@ -174,9 +180,9 @@ fn crossing_ghost(p: &Protocol, ghost: RelId) -> Box<Refusal> {
         format!("the ghost `{}` spans keys, and cannot be left out: its `on` block calculates", ghost.name);
     let diagnostic = Diagnostic::error("partial", ghost.place.0, message)
         .help("write the ghost's rules, and those of ghosts that read it, outside of the block");
-    Box::new(Refusal { item: Item { rewrite: "partial", name: "checks" }, diagnostic })
+    Box::new(Refusal::new(Item { rewrite: "partial", name: "checks" }, diagnostic))
 }
 
-fn failed(p: &Protocol, error: &str) -> Box<Refusal> {
+fn failed(p: &Protocol, error: &build::BuildError) -> Box<Refusal> {
     crate::split::bug(p, &format!("the result is not a valid protocol: {error}")).refuse(NAME)
 }

@@ -1,6 +1,7 @@
 //! Plan files, and plans applied to minimal programs.
 
 use crate::accepted::apply;
+use anabranch_rewriter::Decoupling;
 use anabranch_rewriter::plan::*;
 
 const PLAN: &str = r#"protocol = "counter"
@@ -33,7 +34,7 @@ partitions = 3
 fn a_plan_file_round_trips() {
     let plan = parse(PLAN).expect("a plan");
     assert_eq!(file::write(&plan), PLAN);
-    let Rewrite::Split("functional", cut) = &plan.steps[1].rewrite else { panic!("{plan:?}") };
+    let Rewrite::Split(Decoupling::Functional, cut) = &plan.steps[1].rewrite else { panic!("{plan:?}") };
     assert_eq!(cut.heads.iter().map(ToString::to_string).collect::<Vec<_>>(), ["tell", "add#1"]);
 }
 
@@ -80,9 +81,9 @@ fn shipped(text: &str) -> anabranch_lang::ir::Protocol {
 
 /// Chooses and applies a plan, and returns the title of each step.
 fn chosen(text: &str) -> Vec<String> {
-    let base = shipped(text);
-    let plan = auto::choose(&base);
-    let derivation = apply(&base, &plan).unwrap_or_else(|stuck| panic!("{}", stuck.refusal.diagnostic));
+    let original = shipped(text);
+    let plan = auto::choose(&original);
+    let derivation = apply(&original, &plan).unwrap_or_else(|stuck| panic!("{}", stuck.refusal.diagnostic));
     derivation.steps.iter().map(|step| step.justification.title.clone()).collect()
 }
 
@@ -113,12 +114,12 @@ fn parts_must_take_work_with_them() {
         at node { var sum(n: u64) = 0; event took(choose(req)) <= put(req, _);
         on took(req), put(req, k), sum(n) { sum(n ^ k) <+; } event done(req, n) <= took(req), sum(n);
         reply put(req, n) <~ done(req, n); }";
-    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
-    assert_eq!(auto::choose(&base).steps, []);
+    let original = anabranch_lang::parse_str(text).protocol.expect("no errors");
+    assert_eq!(auto::choose(&original).steps, []);
     // An expensive function makes the split worthwhile.
     let text = text.replace("reply put(req, n)", "reply put(req, slowly(n))");
-    let base = anabranch_lang::parse_str(&text).protocol.expect("no errors");
-    let steps = auto::choose(&base).steps;
+    let original = anabranch_lang::parse_str(&text).protocol.expect("no errors");
+    let steps = auto::choose(&original).steps;
     assert!(steps.iter().any(|s| s.rewrite.name() != "cohash"), "{steps:#?}");
 }
 
@@ -129,8 +130,8 @@ fn each_request_has_one_answer() {
         at node { event done(add: bool, req: Req, n: u64);
         done(false, req, k) <= put(req, k); done(true, req, k) <= add(req, k);
         reply put(req, n) <~ done(false, req, n); reply add(req, n) <~ done(true, req, n); }";
-    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
-    let steps = auto::choose(&base).steps;
+    let original = anabranch_lang::parse_str(text).protocol.expect("no errors");
+    let steps = auto::choose(&original).steps;
     assert!(steps.iter().all(|s| s.rewrite.name() == "cohash"), "{steps:#?}");
 }
 
@@ -143,8 +144,8 @@ fn auto_makes_no_assumption_about_keys() {
         table hits(k: u64 => n: u64); hits(k, 1) <+ got(k), !hits(k, _);
         on got(k), hits(k, n), let m = n + 1 { hits(k, m) <+; third(k) @ s <~ sink(s), if n == 2; } }
         at sink { table all(k: u64); all(k) <= third(k); }";
-    let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
-    let steps = auto::choose(&base).steps;
+    let original = anabranch_lang::parse_str(text).protocol.expect("no errors");
+    let steps = auto::choose(&original).steps;
     assert!(steps.iter().all(|s| s.rewrite.name() != "echo"), "{steps:#?}");
 }
 

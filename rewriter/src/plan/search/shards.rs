@@ -15,13 +15,13 @@ const SPREADS: f64 = 0.2;
 impl Search<'_> {
     /// Replaces a result by a sharded protocol, if that is permitted and clearly better.
     pub(super) fn or_sharded(&self, mut found: Found, limits: &Limits) -> Found {
-        let base = &self.subject.base;
+        let original = &self.subject.original;
         let shards = limits.nodes.map_or(PARTITIONS, |budget| budget / self.one_shard().nodes.max(1));
         // A protocol that is sharded already needs no step.
-        let mut options = Vec::from_iter(base.is_sharded().then(|| (None, Vec::new(), base.clone())));
-        for step in shard::candidates(base).iter().map(|key| Shard::by(key)) {
-            let Ok(done) = shard::shard(base, &step) else { continue };
-            options.push((Some(Rewrite::from(step)), done.justification.assumptions, done.protocol));
+        let mut options = Vec::from_iter(original.is_sharded().then(|| (None, Vec::new(), original.clone())));
+        for step in shard::candidates(original).into_iter().map(Shard::by) {
+            let Ok(done) = shard::shard(original, &step) else { continue };
+            options.push((Some(Rewrite::Shard(step)), done.justification.assumptions, done.protocol));
         }
         options.retain(|(.., sharded)| self.hottest(sharded) < SKEWED);
         options.sort_by(|a, b| self.hottest(&a.2).max(SPREADS).total_cmp(&self.hottest(&b.2).max(SPREADS)));
@@ -31,9 +31,9 @@ impl Search<'_> {
                 && step.iter().all(|step| limits.permit(step, &assumptions, &mut found.withheld))
             {
                 let mut plan = self.plan(&self.unchanged());
-                plan.name = format!("{}_sharded", base.name);
+                plan.name = format!("{}_sharded", original.name);
                 plan.steps = step.into_iter().map(|rewrite| Step { rewrite, place: 0..0 }).collect();
-                for role in &base.roles {
+                for role in &original.roles {
                     plan.roles.entry(role.name.clone()).or_default().partitions = Some(shards);
                 }
                 return Found { plan, prediction, assumptions: assumptions.into_iter().collect(), ..found };
@@ -65,7 +65,7 @@ impl Search<'_> {
             .values()
             .copied()
             .max()
-            .filter(|_| self.subject.base.is_sharded())
+            .filter(|_| self.subject.original.is_sharded())
             .unwrap_or(1)
     }
 
@@ -96,7 +96,7 @@ impl Search<'_> {
         let routings = (0..).map(RelId).zip(&sharded.relations).filter(is_keyed);
         let routings = Vec::from_iter(routings.filter_map(|(id, r)| Some((id, r.routing.as_ref()?))));
         match routings.iter().any(|(_, routing)| matches!(routing, Routing::By(e) if e.var.is_none())) {
-            true => self.subject.profile.hottest_command_key(),
+            true => self.subject.profile.hottest_command_key,
             false => self.start.load.commonest(&self.moves.model, &self.start.p, routings.into_iter()),
         }
     }
