@@ -321,7 +321,6 @@ fn plan(args: &Bench, rounds: usize) -> Plan {
         rounds,
         warm_up: Duration::from_secs_f64((args.duration / 5.0).clamp(0.2, 2.0)),
         duration: Duration::from_secs_f64(args.duration),
-        at_most: None,
         progress: bar()
             .then_some(|done| BAR.get().iter().for_each(|bar| bar.set_position((done * 100.0) as u64))),
     }

@@ -24,7 +24,7 @@ pub fn run(args: &Explain) -> Result {
     if let Some(key) = &args.key {
         let unknown =
             |option: &RewriteOption| option.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
-        if roles.iter().all(|role| role.ways.iter().any(unknown)) {
+        if roles.iter().all(|role| role.options.iter().any(unknown)) {
             let of =
                 |role: &Outlook| p.roles.iter().position(|r| r.name == role.role).map(|n| RoleId(n as u32));
             let keys = roles.iter().filter_map(of).flat_map(|role| find_keys(&p, role));
@@ -51,7 +51,7 @@ pub fn run(args: &Explain) -> Result {
                 );
                 if roles
                     .iter()
-                    .flat_map(|role| &role.ways)
+                    .flat_map(|role| &role.options)
                     .any(|option| option.verdict.as_ref().is_ok_and(auto::accepts) && option.relieves())
                 {
                     println!("To apply the rewrites: anabranch rewrite {file} --auto --out DIR");
@@ -102,7 +102,7 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
         obstacle.prevents(role, usize::MAX).iter().for_each(|what| println!("       {what}"));
     };
     role.obstacles.iter().filter(|o| o.whole).for_each(print);
-    for option in &role.ways {
+    for option in &role.options {
         let Ok(justification) = &option.verdict else { continue };
         let trust =
             if auto::accepts(justification) { "" } else { ", but only if the assumptions below hold" };
@@ -119,11 +119,11 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
         println!();
         option.step().lines().for_each(|line| println!("     {line}"));
     }
-    if role.ways.iter().any(|option| option.verdict.is_ok() && option.title.contains('#')) {
+    if role.options.iter().any(|option| option.verdict.is_ok() && option.moves_single_rules()) {
         println!("\n`name#0` is the first rule with the head `name`, `name#1` the second.");
     }
     let others: Vec<&Obstacle> = role.obstacles.iter().filter(|o| !o.whole).collect();
-    if all || role.ways.iter().all(|option| option.verdict.is_err()) {
+    if all || role.options.iter().all(|option| option.verdict.is_err()) {
         others.into_iter().for_each(print);
     } else if !others.is_empty() {
         println!("\nOther keys and splits are refused; `--details` gives the reasons.");
@@ -166,13 +166,13 @@ fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
             "caution": o.refusal.caution(),
             "partitioning": o.whole,
             "keys": o.keys,
-            "splits": o.splits,
+            "splits": Vec::from_iter(o.splits.iter().map(ToString::to_string)),
         })
     };
     json!({
         "role": role.role,
         "nearly": role.nearly,
-        "ways": role.ways.iter().map(option).collect::<Vec<_>>(),
+        "ways": role.options.iter().map(option).collect::<Vec<_>>(),
         "obstacles": role.obstacles.iter().map(obstacle).collect::<Vec<_>>(),
     })
 }

@@ -16,7 +16,7 @@ use anabranch::core::saved::BOM;
 use anabranch::core::wire::{Reader, WireError};
 use anabranch::deploy::parse_duration;
 use anabranch::json::{BytesEncoding, Format};
-use anabranch_http::Answer;
+use anabranch_http::HttpResponse;
 use anyhow::{Context, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::body::Bytes;
@@ -126,7 +126,7 @@ impl Server {
         Format { roles: self.protocol.roles(), layout, bytes: Some(&BASE64), most_bytes }
     }
 
-    async fn respond(self: Arc<Server>, request: Request<Bytes>) -> Answer {
+    async fn respond(self: Arc<Server>, request: Request<Bytes>) -> HttpResponse {
         let name = request.uri().path().trim_start_matches('/');
         match (request.method(), self.requests.iter().find(|info| info.name == name)) {
             // The request lives until its response, and so counts against the server's memory for its arguments too.
@@ -154,7 +154,7 @@ impl Server {
         }
     }
 
-    async fn call(&self, info: &RequestInfo, arguments: anabranch::Bytes) -> Answer {
+    async fn call(&self, info: &RequestInfo, arguments: anabranch::Bytes) -> HttpResponse {
         let client = match self.nodes.client(self.timeout).await {
             Ok(client) => client,
             Err(why) => return error(NOT_SENT, &describe(&why)),

@@ -15,7 +15,7 @@ use anabranch::embed::LocalCluster;
 use anabranch::logs::{self, Stream};
 use anabranch::storage::sync_directories;
 use anabranch_kv::backup::Store;
-use anabranch_kv::edge;
+use anabranch_kv::proxy;
 use anabranch_kv::session::Order;
 use anyhow::{Context, anyhow};
 use directory::{
@@ -83,8 +83,8 @@ pub fn run(args: &Kv) -> Result {
         for file in &args.deployment {
             let (protocol, deployment) = running(file, &protocols)?;
             (proxy.protocol, proxy.durable) = (protocol, deployment.durability != Durability::Off);
-            if deployment.limits.frame_bytes < edge::FRAME_BYTES {
-                let (file, least) = (file.display(), edge::FRAME_BYTES);
+            if deployment.limits.frame_bytes < proxy::FRAME_BYTES {
+                let (file, least) = (file.display(), proxy::FRAME_BYTES);
                 return Err(usage(format!(
                     "{file}: `frame_bytes` must be at least {least} to hold a batch of commands"
                 )));
@@ -283,9 +283,9 @@ impl Proxy {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
         let mut shards = Vec::new();
         for deployment in deployments {
-            shards.push(edge::connect(self.protocol, deployment).await?);
+            shards.push(proxy::connect(self.protocol, deployment).await?);
         }
-        anabranch_kv::placement::settle(&mut shards, self.reassign).await?;
+        anabranch_kv::placement::verify_or_assign(&mut shards, self.reassign).await?;
         // Queue this after the messages about the nodes. Clients are served even if it cannot be printed.
         match self.format {
             Format::Json => {
@@ -296,7 +296,7 @@ impl Proxy {
                 format!("ready: connect with `redis-cli -p {port}`; Ctrl-C stops the store\n"),
             ),
         }
-        edge::serve_in_order(listener, shards, self.durable, self.password, self.order).await;
+        proxy::serve_in_order(listener, shards, self.durable, self.password, self.order).await;
         Ok(())
     }
 }

@@ -5,11 +5,6 @@ pub(crate) mod checks;
 /// All protocols of the library.
 #[cfg(feature = "protocols")]
 pub fn protocols() -> Vec<&'static dyn anabranch::core::node::Protocol> {
-    use anabranch_protocols::micro::{
-        cohash, cohash_scaled, dependencies, dependencies_scaled, functional, functional_scaled, independent,
-        independent_scaled, monotone, monotone_scaled, partial, partial_scaled, state_machine,
-        state_machine_scaled,
-    };
     use anabranch_protocols::{craq, multi_paxos, primary_backup, two_pc, voting};
 
     vec![
@@ -23,20 +18,6 @@ pub fn protocols() -> Vec<&'static dyn anabranch::core::node::Protocol> {
         primary_backup::primary_backup::protocol(),
         voting::voting::protocol(),
         voting::voting_scaled::voting_scaled::protocol(),
-        independent::independent::protocol(),
-        independent_scaled::independent_scaled::protocol(),
-        functional::functional::protocol(),
-        functional_scaled::functional_scaled::protocol(),
-        monotone::monotone::protocol(),
-        monotone_scaled::monotone_scaled::protocol(),
-        state_machine::state_machine::protocol(),
-        state_machine_scaled::state_machine_scaled::protocol(),
-        cohash::cohash::protocol(),
-        cohash_scaled::cohash_scaled::protocol(),
-        dependencies::dependencies::protocol(),
-        dependencies_scaled::dependencies_scaled::protocol(),
-        partial::partial::protocol(),
-        partial_scaled::partial_scaled::protocol(),
         // Only for inspecting and signalling runs. The workflow functions are in the users' programs.
         anabranch_workflows::protocol([]),
         anabranch_log::log::protocol(),

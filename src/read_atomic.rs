@@ -9,7 +9,7 @@ use crate::{node, table};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
 use anabranch_http::{Access, Endpoint};
-use anabranch_measure::chart::{Chart, to_svg};
+use anabranch_measure::page::{Chart, to_svg};
 use anabranch_read_atomic::anomalies::{AccessPath, Counted, Load, count};
 use anabranch_read_atomic::client::Client;
 use anabranch_read_atomic::curves::{allowed, measure as measure_curves};

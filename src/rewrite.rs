@@ -73,7 +73,7 @@ fn auto(args: &Rewrite, original: &Original, comparison: Comparison, show: impl 
     })?;
     let (plan, file) = (&chosen.found.plan, args.file.display());
     write(args, original, &chosen.derivation, plan, &chosen.checked)?;
-    let is_changed = |name: &String| plan.steps.iter().any(|step| step.rewrite.role() == name);
+    let is_changed = |name: &String| plan.steps.iter().any(|step| step.rewrite.role() == Some(name.as_str()));
     let wholes = base.roles.iter().filter(|role| role.part_of.is_none() && !role.partitioned);
     for role in wholes.filter(|role| !is_changed(&role.name) && !chosen.derivation.protocol.is_sharded()) {
         println!(

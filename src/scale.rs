@@ -23,8 +23,7 @@ use anabranch_lang::ir::RelationKind;
 use anabranch_measure::WorkloadFile;
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search, Sizes, Subject};
 use anabranch_rewriter::plan::{Derivation, Plan};
-use anabranch_rewriter::shard::Shard;
-use anabranch_scale_worker::{Profiled, Verdict};
+use anabranch_measure::worker::{Profiled, Verdict};
 use availability::Availability;
 use measure::Bench;
 use out::Out;
@@ -205,7 +204,7 @@ pub fn run(args: &Scale) -> Result {
 }
 
 fn is_sharded_by_command(plan: &Plan) -> bool {
-    plan.steps.iter().any(|step| Shard::of(&step.rewrite).is_some_and(|shard| shard.key.ends_with(".key")))
+    plan.steps.iter().any(|step| step.rewrite.shards_by_command())
 }
 
 /// Refuses a workload in which some commands have no key.

@@ -275,7 +275,7 @@ fn report_unreachable(unreachable: &[String], otherwise: Exit) -> Exit {
 
 fn list(runs: &Service) -> Result {
     let (rows, unreachable) = runs
-        .rows(&["running", "step", "trouble", "stopping", "done", "wants", "lock"], Control::rows_in_brief)?;
+        .rows(&["running", "step", "last_error", "stopping", "done", "wants", "lock"], Control::rows_in_brief)?;
     let lines = lines_of(&rows);
     match lines.is_empty() {
         true if unreachable.is_empty() => println!("no runs"),
@@ -423,7 +423,7 @@ fn remote_step(step: &str, given: &Value) -> Option<(String, String)> {
     if let Value::Variant(_, _, of) = given
         && let [Value::Bytes(bytes)] = &of[..]
     {
-        return anabranch_workflows::said(step, bytes);
+        return anabranch_workflows::describe_step(step, bytes);
     }
     let _ = (step, given);
     None
@@ -463,7 +463,7 @@ fn text(value: &Value) -> String {
 fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
     let all = |table: &'static str| nodes.iter().filter_map(move |rows| rows.get(table)).flatten().map(items);
     let steps: BTreeMap<String, String> = all("step").map(|row| (text(&row[0]), shown(&row[2]))).collect();
-    let errors: BTreeMap<String, String> = all("trouble").map(|row| (text(&row[0]), text(&row[1]))).collect();
+    let errors: BTreeMap<String, String> = all("last_error").map(|row| (text(&row[0]), text(&row[1]))).collect();
     let stopping: BTreeSet<String> = all("stopping").map(|row| text(&row[0])).collect();
     let holders: BTreeMap<&Value, &Value> = all("lock").map(|row| (&row[0], &row[1])).collect();
     let holder = |row: &[Value]| Some((text(&row[0]), text(items(holders.get(&row[1])?).get(1)?)));
@@ -504,7 +504,7 @@ mod tests {
             ("step", vec![row(&["a", "3", "get stock"])]),
             ("wants", vec![row(&["a", "book"])]),
             ("lock", vec![Value::tuple([Value::str("book"), row(&["7", "b", "0"])])]),
-            ("trouble", vec![row(&["b", "no answer"])]),
+            ("last_error", vec![row(&["b", "no answer"])]),
             (
                 "done",
                 vec![Value::tuple([

@@ -27,9 +27,7 @@ const SOME: [&str; 2] = ["--max-states", "40000"];
 #[test]
 #[ignore = "slow; `.ci/campaigns` runs it"]
 fn scaled_protocols_match_their_originals() {
-    let micro =
-        ["independent", "functional", "monotone", "state_machine", "cohash", "dependencies", "partial"];
-    for base in micro.into_iter().chain(["voting", "two_pc"]) {
+    for base in ["voting", "two_pc"] {
         matches(base, &SOME);
     }
     derived_matches("two_pc_ender", "two_pc", &SOME);
@@ -61,7 +59,10 @@ fn two_phase_commit_matches_in_all_orders() {
 #[ignore = "slow; `.ci/campaigns` runs it"]
 fn multi_paxos_scaled_matches_with_two_leaders() {
     let two = ["--nodes", "proposer=2,acceptor=1,replica=1", "--partitions", "proxy=1", "--seeds", "2"];
-    let elections = ["--firings", "election=2,pulse=0,gossip=1,stuck=0,push=0,press=0,overdue=0,audit=0"];
+    let elections = [
+        "--firings",
+        "election_timer=2,heartbeat_timer=0,progress_timer=1,catch_up_timer=0,resend_timer=0,read_index_timer=0,read_timeout=0,progress_check=0",
+    ];
     matches(
         "multi_paxos",
         &[&two[..], &elections, &["--requests", "2", "--clients", "2", "--crashes", "0"]].concat(),

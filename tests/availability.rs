@@ -5,7 +5,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch_protocols::multi_paxos::{multi_paxos, multi_paxos_scaled, multi_paxos_sharded};
 use anabranch_protocols::two_pc::{two_pc, two_pc_scaled};
-use anabranch_scale_worker::Outages;
+use anabranch_measure::worker::Outages;
 use anabranch_verifier::sim::Tester;
 use anabranch_verifier::sim::outage::{REQUESTS, fatal_sets};
 

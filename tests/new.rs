@@ -56,7 +56,7 @@ fn a_new_crate_works() {
     );
     let (code, printed) = cargo(&tree);
     assert_eq!(code, Some(0), "{printed}");
-    for tool in ["verifier", "rewriter", "measure", "benches", "protocols", "log"] {
+    for tool in ["verifier", "rewriter", "measure", "evaluation", "protocols", "log"] {
         assert!(!printed.contains(&format!("anabranch-{tool}")), "{printed}");
     }
 }
@@ -77,9 +77,9 @@ fn nodes_tools_and_workers_agree_on_the_features_of_their_dependencies() {
             .success()
     );
     std::fs::copy(root.join("Cargo.lock"), made.join("Cargo.lock")).unwrap();
-    let worker = root.join("src/scale/anabranch-scale-worker");
+    let worker = root.join("benches/measure");
     let worker =
-        format!("[dependencies]\nanabranch-scale-worker = {{ path = {worker:?}, optional = true }}\n");
+        format!("[dependencies]\nanabranch-measure = {{ path = {worker:?}, features = [\"worker\"], optional = true }}\n");
     let manifest = std::fs::read_to_string(made.join("Cargo.toml")).unwrap();
     std::fs::write(made.join("Cargo.toml"), manifest.replace("[dependencies]\n", &worker)).unwrap();
     let graph = |features: &str| {
@@ -106,10 +106,13 @@ fn nodes_tools_and_workers_agree_on_the_features_of_their_dependencies() {
         packages
     };
     let everything = graph("tools,gateway,log-storage");
-    for features in ["", "verify", "bench", "tools", "gateway", "anabranch-scale-worker"] {
+    for features in ["", "verify", "bench", "tools", "gateway", "anabranch-measure"] {
         let graph = graph(features);
         for (package, enabled) in &graph {
-            assert_eq!(*enabled, everything[package], "{package} with `{features}`");
+            // `bench` leaves out the worker, and with it the verifier. Only the command depends on that package.
+            if features != "bench" || !package.starts_with("anabranch-measure ") {
+                assert_eq!(*enabled, everything[package], "{package} with `{features}`");
+            }
         }
         let has = |name: &str| graph.keys().any(|package| package.starts_with(&format!("anabranch-{name} ")));
         assert_eq!(has("rewriter"), features == "tools", "{features}");

@@ -13,8 +13,8 @@ mod quota_scaled;
 
 use crate::workdir::Workdir;
 use anabranch::core::value::Value;
-use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
-use anabranch_verifier::world::Call;
+use anabranch_verifier::equivalence::comparison::{Judgement, Options, of_compiled};
+use anabranch_verifier::workload::Call;
 
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cases");
 

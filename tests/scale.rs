@@ -1,6 +1,5 @@
 //! `scale`, and what `rewrite` and `bench` share with it: the search, workload files and deployment settings.
 
-use anabranch_measure::Gain;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -175,22 +174,6 @@ fn setup_requests_must_succeed() {
     };
     bench("submit").is(0, "op/s");
     bench("read").is(3, "of `read` to `multi_paxos` was refused: \"this command may");
-}
-
-#[test]
-fn gains_come_from_slowed_nodes_at_several_loads() {
-    let words = "bench functional functional_scaled --clients 3 --duration 0.2 --rounds 1 --format json";
-    let output = Dir::new("gains").command(env!("CARGO_BIN_EXE_anabranch"), words).output().unwrap();
-    assert!(output.status.success(), "{}", CommandOutput::of(output).text);
-    let all: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let [original, scaled] = &serde_json::from_value::<[Gain; 2]>(all["gains"].clone()).unwrap();
-    assert_eq!((original.nodes, scaled.nodes), (1, 2));
-    assert!((scaled.gain.value - scaled.best().throughput / original.best().throughput).abs() < 1e-9);
-    for clients in [1, 3] {
-        let slowdowns = [original, scaled].map(|gain| gain.at(clients).unwrap().slowdown);
-        assert!(slowdowns[0] == slowdowns[1] && slowdowns[0] > 1, "{all}");
-    }
-    assert!(scaled.roles.iter().all(|role| role.cpu_us > 0.0), "{all}");
 }
 
 #[test]

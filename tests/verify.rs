@@ -151,9 +151,9 @@ anabranch::protocol! {
 #[test]
 fn sessions_are_not_forgotten_while_clients_retry() {
     let line = ["verify", "counting", "--exhaustive", "--ask", "add(1)", "--crashes", "1"];
-    assert!(check(&line, 0).contains("`sessions_over` does not fire"));
+    assert!(check(&line, 0).contains("`sessions_expiry` does not fire"));
     assert!(
-        check(&[&line[..], &["--firings", "sessions_over=1", "--timers", "1"]].concat(), 1)
+        check(&[&line[..], &["--firings", "sessions_expiry=1", "--timers", "1"]].concat(), 1)
             .contains("done_twice")
     );
 }

@@ -2,7 +2,6 @@
 //! that they call. If you need only one protocol, depend on its crate instead.
 
 pub use anabranch_craq as craq;
-pub use anabranch_micro as micro;
 pub use anabranch_multi_paxos as multi_paxos;
 pub use anabranch_multi_paxos::kv;
 pub use anabranch_primary_backup as primary_backup;

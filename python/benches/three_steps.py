@@ -151,7 +151,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         systems = {"Anabranch": over_http("Anabranch", start_anabranch(stack, f"{directory}/anabranch"))}
         if args.postgres and is_installed("DBOS", ["dbos"], []):
-            script = HERE.parents[1] / "benches/workflows/peers/dbos_three_steps.py"
+            script = HERE.parents[1] / "benches/peers/workflows/dbos_three_steps.py"
             systems["DBOS"] = driver(stack, script, args.postgres)
         if is_installed("Temporal", ["temporalio"], ["temporal"]):
             systems |= start_temporal(stack, directory)

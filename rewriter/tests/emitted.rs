@@ -53,7 +53,7 @@ fn plans_give_what_is_checked_in() {
         let text = fs::read_to_string(path).expect("a plan");
         let plan = plan::parse(&text).unwrap_or_else(|e| panic!("{shown}: {e}"));
         let original = original(
-            &dir.with_file_name("src"),
+            &if dir.ends_with("tests") { dir.with_file_name("src") } else { dir.into() },
             plan.protocol.as_deref().expect("plans here name their protocol"),
         );
         let derivation = crate::accepted::apply(&original, &plan).unwrap_or_else(|stuck| {

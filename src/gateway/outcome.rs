@@ -1,6 +1,6 @@
 //! The statuses and bodies of requests that got no reply.
 
-use anabranch_http::{Answer, answer};
+use anabranch_http::{HttpResponse, build_response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::json;
@@ -21,18 +21,18 @@ pub(super) fn name(status: StatusCode) -> &'static str {
 }
 
 /// A response with a body that is JSON.
-pub(super) fn json(status: StatusCode, body: impl Into<hyper::body::Bytes>) -> Answer {
-    let mut response = answer(status, body);
+pub(super) fn json(status: StatusCode, body: impl Into<hyper::body::Bytes>) -> HttpResponse {
+    let mut response = build_response(status, body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
-pub(super) fn error(status: StatusCode, why: &str) -> Answer {
+pub(super) fn error(status: StatusCode, why: &str) -> HttpResponse {
     json(status, format!("{}\n", json!({ "outcome": name(status), "why": why })))
 }
 
 /// `error` is the protocol's error, as JSON.
-pub(super) fn refused(error: &str) -> Answer {
+pub(super) fn refused(error: &str) -> HttpResponse {
     json(
         REFUSED,
         format!(

@@ -7,7 +7,7 @@ use crate::source;
 use anabranch_lang::ir::{Constant, Protocol};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan, Step};
-use anabranch_verifier::equivalence::check::{Checked, Judgement, LONG, Options, QUICK, of_sources};
+use anabranch_verifier::equivalence::comparison::{Checked, Judgement, LONG, Options, QUICK, of_sources};
 
 pub const UNCHECKED: &str =
     "`--check long` uses a larger scope; `--check none` writes the result without comparing it";
@@ -93,7 +93,7 @@ impl Comparison {
                 );
                 if assumptions(derivation).all(|assumed| cannot_explain(assumed, &checked)) {
                     let history =
-                        checked.different.as_ref().map_or(String::new(), |found| found.talk.clone());
+                        checked.different.as_ref().map_or(String::new(), |found| found.client_view.clone());
                     message += &format!("\n{history}{}", bug_report(derivation));
                 }
                 (Exit::Violation, message)
@@ -113,7 +113,7 @@ impl Comparison {
                 Exit::Incomplete,
                 format!("not all requests could be compared, so nothing is written\n  help: {UNCHECKED}"),
             ),
-            (_, Some(assumed)) if checked.contradicts.is_some() => {
+            (_, Some(assumed)) if checked.ambiguous_request.is_some() => {
                 let message = format!(
                     "nothing is written: `{}` gave two different responses to one request\n  the rewrite assumes: {assumed}\n  help: delete the row that holds the request when the request is answered",
                     base.name
@@ -168,7 +168,7 @@ impl Comparison {
 
 /// Rejects a sharded protocol whose assumption cannot be tested from source.
 fn untested(original: &Original, derivation: &Derivation, why: &str) -> Rejected {
-    let (base, name, file) = (&derivation.base, &derivation.protocol.name, original.file.display());
+    let (base, name, file) = (&derivation.original, &derivation.protocol.name, original.file.display());
     let message = format!(
         "the assumption cannot be tested from source, so nothing is written: {why}\n  \
          help: `anabranch scale {file} --nodes N --assume commute` compiles both protocols, and tests it\n  \
@@ -203,7 +203,7 @@ pub fn bug_report(derivation: &Derivation) -> String {
 pub fn plan_of(derivation: &Derivation, steps: usize) -> Plan {
     let steps =
         derivation.steps[..steps].iter().map(|step| Step { rewrite: step.rewrite.clone(), place: 0..0 });
-    let (protocol, name) = (Some(derivation.base.clone()), derivation.protocol.name.clone());
+    let (protocol, name) = (Some(derivation.original.clone()), derivation.protocol.name.clone());
     Plan { protocol, name, steps: steps.collect(), ..Plan::default() }
 }
 
@@ -211,7 +211,7 @@ pub fn plan_of(derivation: &Derivation, steps: usize) -> Plan {
 /// crash.
 pub fn assumes_crashes(derivation: &Derivation) -> bool {
     assumptions(derivation)
-        .any(|assumed| matches!(assumed, Assumption::Crashes { .. }) || assumed.is_commute())
+        .any(|assumed| matches!(assumed, Assumption::Crashes { .. } | Assumption::Commute { .. }))
 }
 
 fn summary(base: &Protocol, checked: &Checked) -> String {
@@ -221,15 +221,15 @@ fn summary(base: &Protocol, checked: &Checked) -> String {
         checked.instances(),
         checked.covered()
     );
-    if !checked.silent.is_empty() {
-        text += &format!("; rules that never fired: {}", checked.silent.len());
+    if !checked.unfired_rules.is_empty() {
+        text += &format!("; rules that never fired: {}", checked.unfired_rules.len());
     }
     for (requests, how) in [(checked.unanswered(), "never answered"), (checked.refused(), "only refused")] {
         if !requests.is_empty() {
             text += &format!("; `{}` was {how}", requests.join("`, `"));
         }
     }
-    if checked.contradicts.is_some() {
+    if checked.ambiguous_request.is_some() {
         text += "; the original may give two different responses to a request or its retry, and their order was not compared";
     }
     match checked.lacks_only_concurrency() {

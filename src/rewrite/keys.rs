@@ -7,7 +7,7 @@ use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::{Column, Head, Protocol, Relation};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::Derivation;
-use anabranch_verifier::equivalence::check::{Options, of_sources};
+use anabranch_verifier::equivalence::comparison::{Options, of_sources};
 use anabranch_verifier::eval::Items;
 use anyhow::{Context, anyhow};
 
@@ -17,7 +17,7 @@ pub fn check(derivation: &Derivation, items: &Items, options: &Options) -> Resul
     for step in &derivation.steps {
         for assumed in &step.justification.assumptions {
             let Assumption::Key { relation, columns, once, .. } = assumed else { continue };
-            let key = Key { role: step.rewrite.role(), relation, columns, once: *once };
+            let key = Key { role: step.rewrite.role().unwrap_or_default(), relation, columns, once: *once };
             let found = key.find_violation(&step.before, items, options).map_err(|why| {
                 let message = format!("an assumption cannot be tested: {why}\n  the rewrite assumes: {assumed}\n  help: {UNCHECKED}");
                 Rejected::new(Exit::Vacuous, message, Some(assumed))
@@ -87,8 +87,8 @@ impl Key<'_> {
         let with = |more: &str| parse(&format!("{text} {more}"));
         let mut search = |p: Protocol, options: Options, hint: &str| {
             let checked = of_sources(&p, &p, items, &options)?;
-            let why = checked.breaks.union(&checked.derived_breaks).find(|why| why.contains(&table));
-            had_rows |= why.is_some() || !checked.silent.iter().any(|rule| rule.starts_with(&table));
+            let why = checked.halt_errors.union(&checked.derived_halt_errors).find(|why| why.contains(&table));
+            had_rows |= why.is_some() || !checked.unfired_rules.iter().any(|rule| rule.starts_with(&table));
             let params = checked.params_text().map_or(String::new(), |text| format!(" (runs had {text})"));
             anyhow::Ok(
                 why.map(|why| (why.replace(&table, relation) + hint + &params, checked.symbols.is_empty())),

@@ -9,7 +9,7 @@ use anabranch_lang::names::imported;
 use anabranch_rewriter::plan::profile::Profile;
 use anabranch_rewriter::plan::search::{Sizes, Subject};
 use anabranch_rewriter::plan::{self, Derivation, Plan};
-use anabranch_rewriter::shard::Shard;
+use anabranch_rewriter::shard::ShardKey;
 use anabranch_verifier::eval::Items;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -69,7 +69,7 @@ impl Original {
     pub fn machine_without_key(&self) -> Option<String> {
         let keys = anabranch_rewriter::shard::candidates(&self.base);
         let takers =
-            self.base.machines.iter().filter(|machine| keys.contains(&format!("{}.key", machine.name)));
+            self.base.machines.iter().filter(|machine| keys.contains(&ShardKey::Machine(machine.name.clone())));
         let written = takers.map(|machine| machine.implementation.0.to_string());
         let mut types =
             written.filter_map(|text| Some(text.trim_end_matches(['>', ' ']).rsplit(' ').next()?.to_owned()));
@@ -81,7 +81,7 @@ impl Original {
         let base = self.as_deployed();
         let mut profile = Profile::estimate(&base, &sizes.instances);
         if self.machine_without_key().is_some() {
-            profile.set_hottest_command_key(1.0);
+            profile.hottest_command_key = 1.0;
         }
         Subject::new(&base, profile, sizes)
     }
@@ -121,7 +121,7 @@ impl Original {
         import_from_base(&self.file, &self.text, &self.base, &self.items, &mut derivation.protocol);
         check_sizes(plan, &derivation)?;
         let by_command =
-            |step: &plan::Step| Shard::of(&step.rewrite).is_some_and(|shard| shard.key.ends_with(".key"));
+            |step: &plan::Step| step.rewrite.shards_by_command();
         if let Some(machine) = self.machine_without_key().filter(|_| plan.steps.iter().any(by_command)) {
             let message = format!(
                 "`{machine}` gives its commands no key, so no shard would take them\n  help: implement `Machine::key` for it"

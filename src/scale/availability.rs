@@ -5,7 +5,7 @@ use crate::rewrite::Original;
 use crate::rewrite::choose::Chosen;
 use crate::table::columns;
 use anabranch_measure::page::Page;
-use anabranch_scale_worker::{Fatal, Outages};
+use anabranch_measure::worker::{Fatal, Outages};
 
 const COLUMNS: [&str; 4] = ["Protocol", "Hosts", "Single hosts that stop it", "Other pairs that stop it"];
 

@@ -70,9 +70,9 @@ fn can_change(original: &Original, limits: &Limits) -> bool {
     let is_granted = |assumed: &[Assumption]| {
         assumed.iter().filter_map(Grant::of).all(|grant| limits.grants.contains(&grant))
     };
-    let can_shard = |key: &String| {
-        !(key.ends_with(".key") && original.machine_without_key().is_some())
-            && shard::shard(p, &shard::Shard::by(key))
+    let can_shard = |key: &shard::ShardKey| {
+        !(matches!(key, shard::ShardKey::Machine(_)) && original.machine_without_key().is_some())
+            && shard::shard(p, &shard::Shard::by(key.clone()))
                 .is_ok_and(|done| is_granted(&done.justification.assumptions))
     };
     let can_rewrite = |role| {

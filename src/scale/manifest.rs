@@ -30,7 +30,7 @@ impl Main {
     pub fn package(self) -> &'static str {
         match self {
             Main::Cli => "anabranch-cli",
-            Main::Worker => "anabranch-scale-worker",
+            Main::Worker => "anabranch-measure",
         }
     }
 }
@@ -61,7 +61,8 @@ impl Layout<'_> {
         let cli = (main == Main::Cli || needs_cli).then_some(cli_features);
         self.depend(&mut manifest, &self.inner, cli)?;
         if main == Main::Worker {
-            let worker = sibling(self.package.runtime()?, main, &self.inner);
+            let mut worker = sibling(self.package.runtime()?, main, &self.inner);
+            worker.insert("features".into(), vec!["worker"].into());
             subtable(&mut manifest, "dependencies").insert(main.package().into(), worker.into());
         }
         Ok(manifest)
@@ -224,7 +225,7 @@ fn origin(dependency: &Json, to: &Path) -> Table {
 fn sibling(runtime: &Json, main: Main, to: &Path) -> Table {
     let mut runtime = runtime.clone();
     if let Some(path) = runtime["path"].as_str() {
-        let directory = if main == Main::Worker { "src/scale/anabranch-scale-worker" } else { "" };
+        let directory = if main == Main::Worker { "benches/measure" } else { "" };
         runtime["path"] = Path::new(path).with_file_name("").join(directory).display().to_string().into();
     }
     let mut declared = origin(&runtime, to);

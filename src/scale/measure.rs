@@ -16,7 +16,7 @@ use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use anabranch_rewriter::routing::is_input;
-use anabranch_scale_worker::{Availability, Compared, Job, Measuring, Outages, Profiled, Said};
+use anabranch_measure::worker::{Availability, Compared, Job, Experiment, Outages, Profiled, WorkerMessage};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -46,7 +46,7 @@ impl Bench<'_> {
     /// A worker without probes reports no figures for rules.
     pub fn profile_with(&self, worker: &Worker) -> Result<Profiled> {
         let job = |directory| Job::Profile(self.measuring(vec![self.unchanged()], directory));
-        worker.run(job, |output| if let Said::Profiled(profiled) = output { Some(profiled) } else { None })
+        worker.run(job, |output| if let WorkerMessage::Profiled(profiled) = output { Some(profiled) } else { None })
     }
 
     /// A checksum of what a profile depends on, apart from the rules and the Rust code.
@@ -84,7 +84,7 @@ impl Bench<'_> {
                 tables,
             };
             worker
-                .run(job, |output| if let Said::Compared(compared) = output { Some(compared) } else { None })
+                .run(job, |output| if let WorkerMessage::Compared(compared) = output { Some(compared) } else { None })
         };
         match compare(worker) {
             Err(error) if error.is::<Aborted>() => {
@@ -103,7 +103,7 @@ impl Bench<'_> {
             counts.iter().map(|count| self.local(&chosen.derivation, &resized(&chosen.found.plan, count)));
         let all = std::iter::once(self.unchanged()).chain(scaled).collect();
         let job = |directory| Job::Measure(self.measuring(all, directory), self.clients);
-        worker.run(job, |output| if let Said::Measured(gains) = output { Some(gains) } else { None })
+        worker.run(job, |output| if let WorkerMessage::Measured(gains) = output { Some(gains) } else { None })
     }
 
     /// Estimates the failures that stop the original, and those that stop the plan's deployment.
@@ -129,10 +129,10 @@ impl Bench<'_> {
         }
     }
 
-    fn measuring(&self, deployments: Vec<DeploymentFile>, directory: PathBuf) -> Measuring {
+    fn measuring(&self, deployments: Vec<DeploymentFile>, directory: PathBuf) -> Experiment {
         let named =
             |file: DeploymentFile| (file.protocol_name().unwrap_or_default().to_owned(), file.to_string());
-        Measuring {
+        Experiment {
             deployments: deployments.into_iter().map(named).collect(),
             workload: self.workload.text().into(),
             directory,
@@ -209,7 +209,7 @@ impl Bench<'_> {
         profile.timed = timed.into_iter().map(|(rules, ns)| Timed { rules: rules.to_vec(), ns }).collect();
         profile.count_messages(base);
         let [hottest, keyless] = profiled.command_keys();
-        profile.set_hottest_command_key(hottest.max(keyless));
+        profile.hottest_command_key = hottest.max(keyless);
         profile
     }
 }

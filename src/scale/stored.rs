@@ -1,7 +1,7 @@
 //! The profile that `scale` stores beside its result, so that a run with a kept plan builds no profiled copy.
 
 use anabranch_lang::ir::Protocol;
-use anabranch_scale_worker::Profiled;
+use anabranch_measure::worker::Profiled;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

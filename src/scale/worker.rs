@@ -5,7 +5,7 @@ use super::program::Program;
 use crate::exit::Result;
 use crate::rewrite::put;
 use crate::workload::Scratch;
-use anabranch_scale_worker::{Availability, Job, Outages, Said};
+use anabranch_measure::worker::{Availability, Job, Outages, WorkerMessage};
 use anyhow::{Context, anyhow, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -139,7 +139,7 @@ impl Worker {
     pub fn run<T>(
         &self,
         job: impl FnOnce(PathBuf) -> Job,
-        pick: impl FnOnce(Said) -> Option<T>,
+        pick: impl FnOnce(WorkerMessage) -> Option<T>,
     ) -> Result<T> {
         let mut last = None;
         let status = self.exchange(job, |line| last = serde_json::from_slice(line).ok().or(last.take()))?;
@@ -180,8 +180,8 @@ impl Worker {
             .flat_map(|out| BufReader::new(out).split(b'\n').map_while(std::io::Result::ok));
         for line in lines {
             match serde_json::from_slice(&line) {
-                Ok(Said::Progress(text)) => progress.show(text),
-                Ok(Said::Failed(message)) => failure = Some(message),
+                Ok(WorkerMessage::Progress(text)) => progress.show(text),
+                Ok(WorkerMessage::Failed(message)) => failure = Some(message),
                 _ => take(&line),
             }
         }

@@ -14,20 +14,20 @@ const READ_ATOMIC: &[Edit] = &[
     ),
     (", if seen < v;", ", if seen < v && !takes_the_newest;"),
     (
-        "stored(txn, version, collect(key)) <= write.done((_, txn)), committing(txn, version), buffer(txn, key, _);",
+        "versions_written(txn, version, collect(key)) <= write.done((_, txn)), committing(txn, version), buffer(txn, key, _);",
         "event written(txn, version) <= write.done((_, txn)), committing(txn, version), if !record_at_once;
          written(txn, version) <= attempt(txn, version), if record_at_once;
-         stored(txn, version, collect(key)) <= written(txn, version), buffer(txn, key, _);",
+         versions_written(txn, version, collect(key)) <= written(txn, version), buffer(txn, key, _);",
     ),
     ("if n >= shim.len()", "if n >= shim.len() || deletes_too_soon && n > 0"),
     (
-        "untold(txn) <= heard(txn, _, _);",
-        "untold(txn) <= heard(txn, _, _), if txn == 0 || !tells_nobody_again;",
+        "unannounced(txn) <= indexed(txn, _, _);",
+        "unannounced(txn) <= indexed(txn, _, _), if txn == 0 || !tells_nobody_again;",
     ),
     (
-        "on expire(txn, version), !read(_, _, version), !pick(_, _, _, version), ",
+        "on expire(txn, version), !read(_, _, version), !chosen(_, _, _, version), ",
         "event in_use(version) <= expire(_, version), read(_, _, version), if !forgets_what_is_read;
-         in_use(version) <= expire(_, version), pick(_, _, _, version), if !forgets_what_is_read;
+         in_use(version) <= expire(_, version), chosen(_, _, _, version), if !forgets_what_is_read;
          on expire(txn, version), !in_use(version), ",
     ),
 ];
@@ -38,8 +38,8 @@ const WORKFLOWS: &[Edit] = &[
         "role shard, partitioned; param loses_locks: bool = false; param tells_late: bool = false;",
     ),
     (
-        "post(whose, key, result) @ shard.of(whose) <~ let",
-        "untold(key, result) <= if tells_late; post(whose, key, result) @ shard.of(whose) <~ if !tells_late, let",
+        "post(parent_key, key, result) @ shard.of(parent_key) <~ let",
+        "untold(key, result) <= if tells_late; post(parent_key, key, result) @ shard.of(parent_key) <~ if !tells_late, let",
     ),
 ];
 
@@ -50,7 +50,7 @@ const WORKFLOWS_RULES: &str = "
         table untold(key: Text => result: Option<Bytes>);
         timer tell(key: Text) after 300ms while untold(key, _);
         on tell(key), untold(key, result) {
-            post(whose, key, result) @ shard.of(whose) <~ let Some(whose) = parent(&key);
+            post(parent_key, key, result) @ shard.of(parent_key) <~ let Some(parent_key) = parent(&key);
             untold(key, _) <-;
         }
     }

@@ -7,8 +7,8 @@ const SHIPPED: &str = "../../protocols/multi_paxos/src/lib.rs";
 const EDITS: &[(&str, &str)] = &[
     ("role replica;", "role replica; param bug: u64 = 0; use crate::{Bug, all_at_once, damaged};"),
     (
-        "latest[b, slot].unwrap_or(Err(None))",
-        "latest[b, slot].filter(|_| !Bug::NoReproposal.is(bug)).unwrap_or(Err(None))",
+        "highest_vote[b, slot].unwrap_or(Err(None))",
+        "highest_vote[b, slot].filter(|_| !Bug::NoReproposal.is(bug)).unwrap_or(Err(None))",
     ),
     (
         "durable var promised(ballot: Max<Ballot>);",
@@ -26,12 +26,13 @@ const EDITS: &[(&str, &str)] = &[
         event turn_of(index(slot), slot, v) <= chosen(slot, v), !old log(slot, _), if Bug::OutOfOrder.is(bug);
         kv(n + i, v.ok()) <= turn_of(i, _, v), old kv.next(n);",
     ),
-    ("give(r, n, 0, 1, state, m)", "give(r, n, 0, 1, damaged(&state, bug), m)"),
-    ("toward(&m.1, &a, c)", "all_at_once(&m.1, &a, c, bug)"),
+    ("send_chunks(r, n, 0, 1, state, m)", "send_chunks(r, n, 0, 1, damaged(&state, bug), m)"),
+    ("next_members(&m.1, &a, c)", "all_at_once(&m.1, &a, c, bug)"),
     (
-        "confirm(b, n, r, q) @ a <~",
-        "confirmed(q, b, n, a) @ r <~ inquire(r, q), running(b), next(b, n), acceptor(a), if Bug::UnconfirmedRead.is(bug);
-         confirm(b, n, r, q) @ a <~",
+        "confirm_read_index(b, n, r, batch) @ a <~",
+        "read_index_confirmed(batch, b, n, a) @ r <~ read_index_request(r, batch), owns_top(b),
+             next_slot(b, n), acceptor(a), if Bug::UnconfirmedRead.is(bug);
+         confirm_read_index(b, n, r, batch) @ a <~",
     ),
 ];
 

@@ -51,7 +51,7 @@ impl Wal {
     }
 
     pub fn append(&mut self, record: &mut Vec<u8>) -> u64 {
-        self.batch.push(self.batch.next(), record, self.log.stable())
+        self.batch.push(self.batch.next(), record, self.log.durable())
     }
 
     pub fn sync(&mut self) {
@@ -60,7 +60,7 @@ impl Wal {
     }
 
     fn begin_group(&mut self) {
-        if self.in_flight.is_none() && self.sync_requested > self.log.stable() {
+        if self.in_flight.is_none() && self.sync_requested > self.log.durable() {
             self.in_flight = Some((self.batch.take(self.spare.take()), self.now + FSYNC));
         }
     }
@@ -79,10 +79,10 @@ impl Wal {
             self.spare = Some(group);
             self.begin_group();
         }
-        if let Some((record, snapshot)) = self.snapshot.take_if(|(record, _)| *record <= self.log.stable()) {
+        if let Some((record, snapshot)) = self.snapshot.take_if(|(record, _)| *record <= self.log.durable()) {
             self.log.snapshot_at(record, record, &snapshot).map_err(io::Error::other)?;
         }
-        Ok(self.log.stable())
+        Ok(self.log.durable())
     }
 
     pub fn unsynced_bytes(&self) -> usize {

@@ -79,7 +79,7 @@ impl Environment for World {
         self.dialled.push((node, pipe.other_end()));
         Ok(pipe)
     }
-    fn forgets(&self) -> bool {
+    fn is_volatile(&self) -> bool {
         self.wal.is_none()
     }
     fn append(&mut self, record: &mut Vec<u8>) -> u64 {
@@ -88,10 +88,10 @@ impl Environment for World {
     fn sync(&mut self) {
         self.wal.iter_mut().for_each(Wal::sync);
     }
-    fn stable(&mut self) -> io::Result<u64> {
+    fn durable(&mut self) -> io::Result<u64> {
         self.wal.as_mut().map_or(Ok(0), Wal::stable)
     }
-    fn unstable_bytes(&self) -> usize {
+    fn unsynced_bytes(&self) -> usize {
         self.wal.as_ref().map_or(0, Wal::unsynced_bytes)
     }
     fn wants_snapshot(&self, _: u64) -> bool {
@@ -100,10 +100,10 @@ impl Environment for World {
     fn snapshot(&mut self, node: &dyn Node, record: u64) {
         self.wal.iter_mut().for_each(|wal| wal.snapshot(node, record));
     }
-    fn listens(&self) -> bool {
+    fn has_subscriber(&self) -> bool {
         false
     }
-    fn tell(&mut self, _: &Batch) -> io::Result<()> {
+    fn deliver_events(&mut self, _: &Batch) -> io::Result<()> {
         Ok(())
     }
     fn call(&mut self, _: &Batch) {}

@@ -1,5 +1,6 @@
 //! Reports as one HTML file with inline SVG. All texts are escaped; in running text, backticks mark code.
 
+use anabranch_core::escape_xml;
 use std::fmt::Write;
 
 /// The colour of text.
@@ -21,13 +22,9 @@ h2{margin-top:2.2rem;border-bottom:1px solid #d8dee4}code,pre{font:.88em ui-mono
 code{padding:.1em .3em}h1 code{background:none;padding:0}pre{padding:1em;white-space:pre-wrap}figure{margin:1rem 0;overflow-x:auto}\
 svg{max-width:100%;height:auto}table{border-collapse:collapse}th,td{padding:.3em .7em;border-bottom:1px solid #d8dee4;text-align:left}";
 
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
-
 fn marked_up(text: &str) -> String {
     let part = |(i, part): (usize, &str)| {
-        if i % 2 == 1 { format!("<code>{}</code>", escaped(part)) } else { escaped(part) }
+        if i % 2 == 1 { format!("<code>{}</code>", escape_xml(part)) } else { escape_xml(part) }
     };
     text.split('`').enumerate().map(part).collect()
 }
@@ -42,7 +39,7 @@ impl Page {
         Page(format!(
             "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
              <title>{}</title>\n<style>{STYLE}</style>\n<h1>{}</h1>\n",
-            escaped(&title.replace('`', "")),
+            escape_xml(&title.replace('`', "")),
             marked_up(title)
         ))
     }
@@ -63,7 +60,7 @@ impl Page {
 
     /// Adds text that keeps its layout.
     pub fn preformatted(&mut self, text: &str) {
-        self.element("pre", &escaped(text));
+        self.element("pre", &escape_xml(text));
     }
 
     /// Adds a list, unless it has no items.
@@ -112,7 +109,7 @@ impl Svg {
         let _ = writeln!(
             self.0,
             "<text x=\"8\" y=\"20\" font-size=\"14\" font-weight=\"bold\" fill=\"{INK}\">{}</text>",
-            escaped(text)
+            escape_xml(text)
         );
     }
 
@@ -121,7 +118,7 @@ impl Svg {
         let _ = writeln!(
             self.0,
             "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\" fill=\"{colour}\">{}</text>",
-            escaped(text)
+            escape_xml(text)
         );
     }
 

@@ -314,7 +314,7 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
                 __problems
             }
             fn node(&self, setup: __core::node::Setup) -> ::std::boxed::Box<dyn __core::node::Node> {
-                match setup.seat.role {
+                match setup.position.role {
                     #(#nodes)*
                     role => panic!("the protocol has no role number {role}"),
                 }

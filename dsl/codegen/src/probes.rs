@@ -23,7 +23,7 @@ impl Cx<'_> {
     pub fn fired(&self, tail: &Tail) -> Option<TokenStream> {
         let rule = tail.rule?.index();
         let written = self.probes.and_then(|written| written[rule]).map(RuleId::index).into_iter();
-        Some(quote!(self.__fired[#rule] = true; #(::anabranch_scale_worker::probe::fired(#written);)*))
+        Some(quote!(self.__fired[#rule] = true; #(::anabranch_measure::worker::probe::fired(#written);)*))
     }
 
     /// Times a pipeline.
@@ -49,13 +49,13 @@ impl Cx<'_> {
         if rules.is_empty() {
             return code;
         }
-        quote!({ let __timed = ::anabranch_scale_worker::probe::Timed::start(&[#(#rules),*]); #code })
+        quote!({ let __timed = ::anabranch_measure::worker::probe::Timed::start(&[#(#rules),*]); #code })
     }
 
     /// Passes the events of a tick to the probe that samples inputs.
     pub fn sampled(&self) -> Option<TokenStream> {
         self.probes.map(|_| {
-            quote!(::anabranch_scale_worker::probe::sample(|| __core::store::erased::facts(
+            quote!(::anabranch_measure::worker::probe::sample(|| __core::store::erased::facts(
                 &Self::__NAMES[Self::__STATES..],
                 &|__r, __p| self.__scan(__r + Self::__STATES, __p),
             ));)

@@ -171,7 +171,7 @@ fn modules_in_a_file() {
                 use module quorum(votes, members, (key), reached);
             }"
         .to_owned()),
-        _ => Err(format!("there is no {path}")),
+        _ => Err(std::io::Error::other(format!("there is no {path}"))),
     };
     let outcome = parse_file_with(&format!("protocol! {{ {text} }}"), &read).remove(0).outcome;
     let plain = "view most_quorum_voters(slot => count(m)) <= got(slot, m);
@@ -192,7 +192,7 @@ fn modules_in_a_file() {
 #[test]
 fn the_library_is_right_and_formatted() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../verifier/compiled/tests");
-    let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let read = |path: &Path| std::fs::read_to_string(path);
     let text = read(&tests.join("modules.rs")).expect("the simulator's tests");
     for found in parse_file_with(&text, &|path| read(&tests.join(path))) {
         let complaints: Vec<String> = found.outcome.diagnostics.iter().map(ToString::to_string).collect();

@@ -45,7 +45,8 @@ fn pin(directory: &str, least: usize) {
 
 #[test]
 fn the_library_is_clean_and_unchanged() {
-    pin("protocols", 16);
+    pin("protocols", 14);
+    pin("benches/paper/src/micro", 14);
 }
 
 #[test]

@@ -59,8 +59,8 @@ fn the_language_is_layered() {
 fn the_verifier_is_layered() {
     assert_layered(
         "verifier/src",
-        "random draw routing durations history trace check diagram engine machines compiled eval interp exec \
-         property workload world sim explore validation equivalence",
+        "random tick_values routing durations history trace check diagram engine machines compiled eval interp exec \
+         property workload model sim explore validation equivalence",
     );
 }
 

@@ -80,7 +80,7 @@ fn check(history: &History<'_>) -> Result<(), String> {
         }
         let published = |key: &String| with_movies.binary_search(key).is_ok();
         let missing = reviews.iter().find(|run| {
-            let over = run.told_us.is_some_and(|at| at < look.asked_us);
+            let over = run.responded_us.is_some_and(|at| at < look.requested_us);
             over && matches!(run.result, Some(Ok(_))) && !published(&run.key)
         });
         if let Some(run) = missing {

@@ -1,7 +1,7 @@
 //! Independent Raft groups give the responses of one group.
 
 use crate::raft_sharded::raft_sharded;
-use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
+use anabranch_verifier::equivalence::comparison::{Judgement, Options, of_compiled};
 
 #[test]
 fn sharded_raft_matches_the_original() {

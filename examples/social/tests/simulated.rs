@@ -66,15 +66,15 @@ fn check(history: &History<'_>) -> Result<(), String> {
             // A user who followed the author before the post must be among its readers.
             let Some(run) = posted.iter().find(|run| run.key == *id) else { continue };
             let follower = follows.iter().find(|follow| {
-                let before = follow.told_us.is_some_and(|at| at < run.asked_us);
+                let before = follow.responded_us.is_some_and(|at| at < run.requested_us);
                 before && follow.args.1 == post.who && !post.readers.contains(&follow.args.0)
             });
             if let Some(follow) = follower {
                 return Err(format!("{} follows {} and was not sent {id}", follow.args.0, post.who));
             }
         }
-        let over = |at: Option<u64>| at.is_some_and(|at| at < look.asked_us);
-        if let Some(run) = posted.iter().find(|run| over(run.told_us) && !all.contains_key(&run.key)) {
+        let over = |at: Option<u64>| at.is_some_and(|at| at < look.requested_us);
+        if let Some(run) = posted.iter().find(|run| over(run.responded_us) && !all.contains_key(&run.key)) {
             return Err(format!("{}: {} was published and has gone", look.key, run.key));
         }
     }

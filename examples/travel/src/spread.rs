@@ -3,7 +3,7 @@
 
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
-use anabranch_measure::chart::{Chart, to_svg};
+use anabranch_measure::page::{Chart, to_svg};
 use anabranch_measure::report::median;
 use anabranch_workflows::{Ctx, Table, Workflow, Workflows, protocol};
 use std::error::Error;

@@ -93,10 +93,10 @@ fn check(history: &History<'_>) -> Result<(), String> {
             return Err(format!("{}: more is taken than there is: {rooms:?}, {seats:?}", look.key));
         }
         // Every acknowledged booking is paid, and only requested bookings are.
-        let told_us = look.told_us.unwrap_or(u64::MAX);
+        let responded_us = look.responded_us.unwrap_or(u64::MAX);
         let least =
-            bookings.iter().filter(|run| is_booked(run) && run.told_us.is_some_and(|at| at < look.asked_us));
-        let most = bookings.iter().filter(|run| run.asked_us <= told_us);
+            bookings.iter().filter(|run| is_booked(run) && run.responded_us.is_some_and(|at| at < look.requested_us));
+        let most = bookings.iter().filter(|run| run.requested_us <= responded_us);
         let (least, most) = (least.count() as i64 * PRICE, most.count() as i64 * PRICE);
         if owed + earned != 0 || earned % PRICE != 0 || !(least..=most).contains(&earned) {
             return Err(format!(
@@ -145,7 +145,7 @@ fn serial(history: &History<'_>) -> Result<(), String> {
         let maybe = run.result.is_none() || is_booked(&run);
         let Trip { hotel, flight, day, .. } = &run.args;
         let rows = [row(hotel, *day), row(flight, *day)];
-        maybe.then(|| run.did(rows.map(|row| Operation::Append(row, run.key.clone())).into()))
+        maybe.then(|| run.transaction(rows.map(|row| Operation::Append(row, run.key.clone())).into()))
     };
     let looked = |run: Run<u32, Seen>| -> Option<Transaction> {
         let (rooms, seats, ..) = run.result.as_ref()?;
@@ -153,7 +153,7 @@ fn serial(history: &History<'_>) -> Result<(), String> {
             Operation::Read(row(what, run.args), taken.values().cloned().collect())
         };
         let all = HOTELS.into_iter().zip(rooms).chain(FLIGHTS.into_iter().zip(seats));
-        Some(run.did(all.map(read).collect()))
+        Some(run.transaction(all.map(read).collect()))
     };
     let bookings = history.runs(BOOK).into_iter().chain(history.runs(BOOK_APART)).filter_map(booked);
     strictly_serializable(bookings.chain(history.runs(LOOK).into_iter().filter_map(looked)))

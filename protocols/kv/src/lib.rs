@@ -32,7 +32,7 @@ pub mod sorted;
 /// fingerprint was first computed from.
 #[allow(clippy::module_inception)]
 pub mod multi_paxos {
-    pub use anabranch_multi_paxos::{bears, kv, majority, nth_largest, toward};
+    pub use anabranch_multi_paxos::{kv, majority, next_members, nth_largest, stays_available};
 
     anabranch_multi_paxos::__multi_paxos!(multi_paxos, crate);
 
@@ -42,7 +42,7 @@ pub mod multi_paxos {
     }
 }
 // The rules import these functions from the crate root.
-use multi_paxos::{bears, majority, nth_largest, toward};
+use multi_paxos::{majority, next_members, nth_largest, stays_available};
 pub use named::protocol;
 
 use anabranch::core::node::Protocol;

@@ -4,7 +4,7 @@
 use crate::State;
 use crate::client::{Client, Error, Id, MAX_VALUE_BYTES, ParseIdError, Stats};
 use crate::versions::{Counts, Versions};
-use anabranch_http::{Access, Answer, answer as respond, not_allowed};
+use anabranch_http::{Access, HttpResponse, build_response as respond, not_allowed};
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode};
@@ -36,13 +36,13 @@ pub async fn serve_with(
 }
 
 /// The response for a stored value. Clients choose its bytes, so browsers must not render it.
-fn value_response(value: Bytes) -> Answer {
+fn value_response(value: Bytes) -> HttpResponse {
     let mut response = respond(StatusCode::OK, value);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     response
 }
 
-fn error_response(error: &Error) -> Answer {
+fn error_response(error: &Error) -> HttpResponse {
     let status = match error {
         Error::Again => StatusCode::CONFLICT,
         Error::Ended => StatusCode::GONE,
@@ -54,7 +54,7 @@ fn error_response(error: &Error) -> Answer {
     respond(status, format!("{error}\n"))
 }
 
-async fn answer(client: &Client, versions: Option<&Versions>, request: Request<Bytes>) -> Answer {
+async fn answer(client: &Client, versions: Option<&Versions>, request: Request<Bytes>) -> HttpResponse {
     let (parts, body) = request.into_parts();
     let (id, key) = match parse_path(parts.uri.path()) {
         Ok(_) if parts.uri.query().is_some() => {
@@ -110,7 +110,7 @@ async fn answer(client: &Client, versions: Option<&Versions>, request: Request<B
 }
 
 /// Handles `GET /`. The caller may be a health check, so this first tests quickly that transactions are accepted.
-async fn health(client: &Client, versions: Option<&Versions>) -> Result<Answer, Error> {
+async fn health(client: &Client, versions: Option<&Versions>) -> Result<HttpResponse, Error> {
     let begun = tokio::time::timeout(HEALTH_TIMEOUT, client.begin()).await;
     let transaction = begun
         .map_err(|_| Error::Unavailable(format!("no node has responded within {HEALTH_TIMEOUT:?}")))??;

@@ -372,7 +372,7 @@ impl Workflows {
         let all: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(|n| (n, ask(n))).collect();
         let (mut responses, mut unresponsive) = (Vec::new(), Vec::new());
         for (node, response) in all {
-            match response.await.unwrap_or_else(|error| Err(QueryError::Malformed(error.to_string()))) {
+            match response.await.unwrap_or_else(|error| Err(QueryError::Malformed(error.into()))) {
                 Ok(response) => responses.push(response),
                 Err(error) => {
                     // For an embedded node, this process knows why it stopped.

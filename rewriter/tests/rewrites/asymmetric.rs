@@ -201,7 +201,7 @@ fn the_ender() {
     ] {
         assert!(whole.contains(line), "{line}\nis not in\n{whole}");
     }
-    assert!(block(&out, "ender").contains("timer nag"), "{whole}");
+    assert!(block(&out, "ender").contains("timer commit_timer"), "{whole}");
     // The monotone rewrite cannot do this: an inquiry must not reach the part before the decision does.
     let refusal = monotone(&p, &cut).expect_err("order matters");
     assert!(refusal.item.to_string().starts_with("monotone."));

@@ -542,7 +542,7 @@ fn keys_found() {
 
 #[test]
 fn by_the_coarser_value() {
-    let text = include_str!("../../../protocols/micro/src/dependencies.rs");
+    let text = include_str!("../../../benches/paper/src/micro/dependencies.rs");
     let p = shipped(text);
     judge(&p, text, "replica", "hash", Holds(&["store by digest(&payload)"]));
     let done = cohash_by(&p, role(&p, "replica"), "hash").unwrap();
@@ -551,7 +551,7 @@ fn by_the_coarser_value() {
     // Routing by the finer value would separate two payloads with the same hash.
     judge(&p, text, "replica", "hashed.payload", Refused("group", "first("));
     assert_eq!(keys(&p, "replica")[0], "hash");
-    let text = include_str!("../../../protocols/micro/src/cohash.rs");
+    let text = include_str!("../../../benches/paper/src/micro/cohash.rs");
     judge(&shipped(text), text, "replica", "req", Holds(&["store by req"]));
     let text = include_str!("../../../protocols/voting/src/lib.rs");
     judge(&shipped(text), text, "leader", "ballot", Holds(&["propose by req", "vote by ballot"]));

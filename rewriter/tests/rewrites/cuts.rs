@@ -66,7 +66,7 @@ fn explain_tries_every_rewrite() {
         "{acceptor:#?}"
     );
     assert!(acceptor.iter().any(|w| w.starts_with("no partition acceptor by ")), "{acceptor:#?}");
-    let micro = anabranch_lang::parse_file(include_str!("../../../protocols/micro/src/state_machine.rs"));
+    let micro = anabranch_lang::parse_file(include_str!("../../../benches/paper/src/micro/state_machine.rs"));
     let micro = micro.into_iter().next().and_then(|f| f.outcome.protocol).expect("no errors");
     let leader = reported(&micro, "leader");
     assert!(leader.iter().any(|w| w.starts_with("yes state_machine: split ")), "{leader:#?}");

@@ -6,7 +6,7 @@ use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::Assumption;
 
 const MULTI_PAXOS: &str = include_str!("../../../protocols/multi_paxos/src/lib.rs");
-const MICRO: &str = include_str!("../../../protocols/micro/src/partial.rs");
+const MICRO: &str = include_str!("../../../benches/paper/src/micro/partial.rs");
 
 fn shipped(text: &str) -> Protocol {
     anabranch_lang::parse_file(text).remove(0).outcome.protocol.expect("no errors")
@@ -76,10 +76,10 @@ fn acceptors_by_slot() {
     let parts = [
         "message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor routed by slot;",
         "message adopt(ballot: Ballot, floor: u64) to order;",
-        "message raised_seen_step_rows(number: u64, b: Ballot) to acceptor routed to all, once;",
+        "message promise_raised_seen_step_rows(number: u64, b: Ballot) to acceptor routed to all, once;",
         "durable var promised(ballot: Max<Ballot>);",
-        "reports_total(step_number, b, sum(count_2)) <= reports_parts(step_number, _, b, count_2);",
-        "raised_seen_out(n, b) <= decide(n), raised(b);",
+        "vote_count_total(step_number, b, sum(count_2)) <= vote_count_parts(step_number, _, b, count_2);",
+        "promise_raised_seen_out(n, b) <= decide(n), promise_raised(b);",
         "lost(unique()) <= replaced();",
     ];
     judge(&p, "acceptor", "slot", Ok(&parts));

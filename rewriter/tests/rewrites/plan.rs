@@ -97,13 +97,13 @@ fn a_plan_is_found() {
     assert!(two_pc.len() == 2 && two_pc.iter().all(|step| step.contains(": partition ")), "{two_pc:#?}");
     // The role has no key, so a stream of ticks is worthwhile.
     assert_eq!(
-        chosen(include_str!("../../../protocols/micro/src/state_machine.rs"))[..2],
+        chosen(include_str!("../../../benches/paper/src/micro/state_machine.rs"))[..2],
         [
             "state_machine: split leader_next off leader",
             "functional: split leader_next_answer off leader_next"
         ]
     );
-    let partial = chosen(include_str!("../../../protocols/micro/src/partial.rs"));
+    let partial = chosen(include_str!("../../../benches/paper/src/micro/partial.rs"));
     assert!(partial.contains(&"partial: partition replica, store by req".to_string()), "{partial:#?}");
 }
 

@@ -70,7 +70,7 @@ fn a_program_without_streams_is_left_alone() {
 
 #[test]
 fn the_responder_of_the_microbenchmark() {
-    let path = format!("{}/../protocols/micro/src/state_machine.rs", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../benches/paper/src/micro/state_machine.rs", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(path).expect("a protocol of the library");
     let p = anabranch_lang::parse_file(&text).remove(0).outcome.protocol.expect("a right one");
     let out = fires(state_machine(&p, &Cut::new("leader", "responder", &["history", "answer", "put"])));

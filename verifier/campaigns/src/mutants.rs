@@ -224,7 +224,7 @@ pub struct Scaled {
 }
 
 impl Scaled {
-    /// Loads the scaled protocols under `protocols`. Each has a plan file, which names its original.
+    /// Loads the scaled protocols under `protocols`, and the microbenchmarks. Each has a plan file, which names its original.
     ///
     /// # Panics
     /// If a file cannot be read, or holds no protocol.
@@ -232,6 +232,7 @@ impl Scaled {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../protocols");
         let mut files = Vec::new();
         all_files(&root, &mut files);
+        all_files(&root.join("../benches/paper/src/micro"), &mut files);
         let texts: Vec<(&PathBuf, String)> =
             files.iter().map(|path| (path, std::fs::read_to_string(path).expect("a text"))).collect();
         let protocol = |name: &str| {

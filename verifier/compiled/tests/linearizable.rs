@@ -126,7 +126,7 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
         let since = trace.steps.iter().filter(|step| step.time_us > 1_000_000);
         since.filter(|step| matches!(&step.what, What::Send { fact, .. } if fact.relation == name)).count()
     };
-    assert!(sent("canvass") > 0, "a proposer misses the leader");
+    assert!(sent("pre_vote_request") > 0, "a proposer misses the leader");
     assert_eq!(sent("phase1a"), 0, "but it starts no election");
 }
 
@@ -451,9 +451,10 @@ fn a_replica_drops_a_growing_backlog_that_others_have_executed() {
         )])
     };
     let period = std::time::Duration::from_secs(5).to_value();
-    let (none, review) = (Facts::new, || Facts::from([(rel("review"), [vec![period.clone()]].into())]));
+    let (none, review) =
+        (Facts::new, || Facts::from([(rel("overload_check"), [vec![period.clone()]].into())]));
     slots_after(none(), none());
-    slots_after([(rel("progress"), [vec![Value::Addr(2, 1), Value::Int(25)]].into())].into(), none());
+    slots_after([(rel("replica_progress"), [vec![Value::Addr(2, 1), Value::Int(25)]].into())].into(), none());
     assert_eq!(slots_after(chosen(0..20), none()), 19);
     assert_eq!([0; 2].map(|_| slots_after(none(), review())), [19; 2], "it has not grown");
     assert_eq!(slots_after(chosen(20..30), none()), 29);

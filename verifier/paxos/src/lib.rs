@@ -3,7 +3,7 @@
 use anabranch::core::machine::Machine;
 use anabranch::core::wire::Reader;
 use anabranch::{Bytes, Data, Image};
-use anabranch_multi_paxos::{bears, kv, majority, nth_largest, toward};
+use anabranch_multi_paxos::{kv, majority, next_members, nth_largest, stays_available};
 
 /// An injected bug. The parameter value 0 selects none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ impl Bug {
 
 fn all_at_once<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool, bug: u64) -> Vec<A> {
     let steps = if Bug::TwoChangesAtOnce.is(bug) { named.len() } else { 1 };
-    (0..steps).fold(now.to_vec(), |members, _| toward(&members, named, count))
+    (0..steps).fold(now.to_vec(), |members, _| next_members(&members, named, count))
 }
 
 /// Applies the snapshot bugs. A `Sessions` snapshot is the inner snapshot, the time, and a list of session records.

@@ -43,7 +43,7 @@ impl Case {
         Case {
             nodes: [2, acceptors, replicas],
             clients: vec![vec![put(0, "a")], vec![put(1, "b")]],
-            firings: &[("gossip", 1), ("election", 2)],
+            firings: &[("progress_timer", 1), ("election_timer", 2)],
             scope: Scope { timers: 1, repeats: 0, histories: true, ..Scope::default() },
         }
     }

@@ -5,7 +5,7 @@ use crate::{items, program, steps};
 use anabranch_lang::ir::Protocol;
 use anabranch_lang::print::print;
 use anabranch_rewriter::plan::{self, Derivation, Plan, Rewrite, Step};
-use anabranch_rewriter::{Assumption, carry};
+use anabranch_rewriter::Assumption;
 use anabranch_verifier::engine::caught;
 use anabranch_verifier::equivalence::comparison::{Checked, Evidence, Judgement, Options, of_sources};
 use anabranch_verifier::eval::Items;
@@ -89,7 +89,7 @@ fn compare(program: &Protocol, derivation: &Derivation, options: &Options) -> (O
     let excuses = |assumed: &Assumption| match assumed {
         Assumption::Key { .. } => true,
         Assumption::Answers { .. } => checked.ambiguous_request.is_some(),
-        other => other.is_commute(),
+        other => matches!(other, Assumption::Commute { .. }),
     };
     let is_excused = !checked.halt_errors.is_empty() && checked.evidence != Evidence::Settled
         || assumptions().any(excuses);
@@ -121,7 +121,7 @@ impl Report {
         let (mut text, mut rng) = (program::program(seed), Rng::part(seed, 1));
         // Few programs can be partitioned as they are, so most lose the rules that one partitioning refuses.
         let step = match text.contains("request swap") {
-            true => carry::step("node", "k", Default::default()),
+            true => Rewrite::carry("node", "k"),
             false => Rewrite::Partial { role: "node".into(), key: "k".into(), sequencer: "sequencer".into() },
         };
         for _ in 0..rng.below(REMOVALS) {

@@ -1,5 +1,6 @@
 //! Computes the diagram's coordinates: a lane for each peer, and a row for each step.
 
+use anabranch_core::escape_xml;
 use super::text;
 use crate::trace::{Peer, Trace, What};
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +101,7 @@ impl Layout {
             let short = if lane.short.is_empty() || lane.short == lane.name {
                 String::new()
             } else {
-                format!(r#" <tspan class="dim">{}</tspan>"#, text::escape(&lane.short))
+                format!(r#" <tspan class="dim">{}</tspan>"#, escape_xml(&lane.short))
             };
             let _ = write!(out, r#"<text class="name" x="{:.1}" y="{y:.1}">{name}{short}</text>"#, lane.x);
         }

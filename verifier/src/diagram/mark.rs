@@ -1,5 +1,6 @@
 //! Draws the lanes and the marks on them: ticks, timers, crashes, WAL writes and partitions.
 
+use anabranch_core::escape_xml;
 use super::layout::Layout;
 use super::text;
 use crate::trace::{Answer, Peer, Step, TickStep, Trace, What};
@@ -25,7 +26,7 @@ pub(super) fn cuts(trace: &Trace, layout: &Layout, out: &mut String) {
             out,
             r#"<g class="cut"><title>network cut {cut} at {}: {}{}</title><rect class="area" x="80" y="{y:.1}" width="{width:.1}" height="{:.1}"/>"#,
             text::time(step.time_us),
-            text::escape(&text),
+            escape_xml(&text),
             if healed.contains_key(cut) { "" } else { ", never healed" },
             end - y
         );
@@ -309,7 +310,7 @@ pub(super) fn step(trace: &Trace, layout: &Layout, at: usize, step: &Step, out: 
 }
 
 fn group(out: &mut String, class: &str, title: &str, inner: &str) {
-    let _ = write!(out, r#"<g class="{class}"><title>{}</title>{inner}</g>"#, text::escape(title));
+    let _ = write!(out, r#"<g class="{class}"><title>{}</title>{inner}</g>"#, escape_xml(title));
 }
 
 /// A line of text at the left of the lanes' area.

@@ -1,5 +1,6 @@
 //! Draws messages: arrows from lane to lane, and their labels.
 
+use anabranch_core::escape_xml;
 use super::layout::Layout;
 use super::text;
 use crate::trace::{Fact, Peer, Trace, What};
@@ -87,7 +88,7 @@ impl Flight<'_> {
         if self.copy {
             title += "\na duplicate: the network delivers the message again";
         }
-        text::escape(&title)
+        escape_xml(&title)
     }
 }
 

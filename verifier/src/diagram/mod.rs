@@ -19,6 +19,7 @@ mod message;
 mod style;
 mod text;
 
+use anabranch_core::escape_xml;
 use crate::trace::Trace;
 use layout::Layout;
 use std::fmt::Write;
@@ -59,12 +60,12 @@ pub fn html(trace: &Trace) -> String {
     let w = layout.width;
     let mut names = String::new();
     layout.names(22.0, &mut names);
-    let about: String = trace.about.iter().map(|line| format!("<p>{}</p>", text::escape(line))).collect();
+    let about: String = trace.about.iter().map(|line| format!("<p>{}</p>", escape_xml(line))).collect();
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{name}</title><style>{page}</style></head>\n\
          <body><h1>{name}</h1>{about}\n<div id=\"names\"><svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{w:.0}\" height=\"32\"><style>{css}</style>{names}</svg></div>\n\
          {svg}<pre id=\"facts\" hidden></pre><script>{script}</script></body></html>\n",
-        name = text::escape(&trace.protocol),
+        name = escape_xml(&trace.protocol),
         page = style::PAGE,
         css = style::CSS,
         svg = drawing(trace, &layout, 48.0, ""),

@@ -1,33 +1,17 @@
 //! Escapes, abbreviates and truncates the text of labels.
 
+use anabranch_core::escape_xml;
 use crate::trace::Fact;
 use std::fmt::Write;
-
-/// Escapes text for XML.
-pub(super) fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '&' => out.push_str("&amp;"),
-            '"' => out.push_str("&quot;"),
-            // XML does not allow other control characters.
-            c if c.is_control() && c != '\n' => out.push('\u{fffd}'),
-            c => out.push(c),
-        }
-    }
-    out
-}
 
 /// Escapes `text` and truncates it to `width` pixels, at `per_char` pixels per character.
 pub(super) fn fit(text: &str, width: f64, per_char: f64) -> String {
     let room = (width / per_char).max(1.0) as usize;
     if text.chars().count() <= room {
-        return escape(text);
+        return escape_xml(text);
     }
     let cut: String = text.chars().take(room.saturating_sub(1)).collect();
-    format!("{}…", escape(cut.trim_end()))
+    format!("{}…", escape_xml(cut.trim_end()))
 }
 
 /// Formats a fact with abbreviated addresses and ids.

@@ -47,7 +47,7 @@ impl Exec {
                 // A message may arrive twice, unless the plan proves otherwise from its senders. Append a duplicate, to
                 // test the plan's claim that it has no effect.
                 let relation = plan.relation(rel);
-                if matches!(relation.class, Class::Input(InputKind::Message)) && !relation.single {
+                if matches!(relation.class, Class::Input(InputKind::Message)) && !relation.arrives_once {
                     self.append(rel, row.clone(), "what arrived")?;
                 }
             }

@@ -236,7 +236,7 @@ impl Counterexample {
                 for ((column, schema), text) in info.args.iter().zip(&request.args) {
                     let unfit = |why: String| FileError(format!("`{column}` of `{}`: {why}", info.name));
                     let value = schema.parse(text, protocol.roles()).map_err(|e| unfit(e.to_string()))?;
-                    layout.has_all(&value, protocol.roles()).map_err(unfit)?;
+                    layout.has_all(&value, protocol.roles()).map_err(|error| unfit(error.to_string()))?;
                     schema.encode(&value, &mut args).map_err(|e| FileError(e.to_string()))?;
                 }
                 let after = request.after.as_ref().map(|after| after.read(info, &all)).transpose()?;

@@ -24,10 +24,10 @@ use std::time::Duration;
 const ENDLESS: u32 = 10_000;
 
 /// Heartbeats are infrequent: they cost events, and nothing here needs many.
-pub(super) const PACE: Pace = Pace { look: Duration::from_millis(500), beat: Duration::from_millis(2000) };
+pub(super) const PACE: Pace = Pace { housekeeping: Duration::from_millis(500), beat: Duration::from_millis(2000) };
 
 /// The faster heartbeats for runs that fence nodes after `CUT_OFF` of silence.
-const CLOSE_PACE: Pace = Pace { look: Duration::from_millis(50), beat: Duration::from_millis(50) };
+const CLOSE_PACE: Pace = Pace { housekeeping: Duration::from_millis(50), beat: Duration::from_millis(50) };
 const CUT_OFF: Duration = Duration::from_millis(150);
 
 /// Interval at which speculating nodes flush records that no output waits for.
@@ -71,17 +71,17 @@ impl Environment for Shell {
     fn hang_up(&mut self, sock: Sock) {
         self.closed.push(sock);
     }
-    fn forgets(&self) -> bool {
+    fn is_volatile(&self) -> bool {
         false
     }
     fn append(&mut self, record: &mut Vec<u8>) -> u64 {
         self.rounds += 1;
         self.records.push(self.rounds, record, self.stable)
     }
-    fn stable(&mut self) -> Result<u64, LogError> {
+    fn durable(&mut self) -> Result<u64, LogError> {
         Ok(if self.early { self.records.next() - 1 } else { self.stable })
     }
-    fn unstable_bytes(&self) -> usize {
+    fn unsynced_bytes(&self) -> usize {
         let groups = self.waiting.iter().chain(&self.flushing);
         self.records.bytes().len() + groups.map(|group| group.records.bytes().len()).sum::<usize>()
     }
@@ -97,10 +97,10 @@ impl Environment for Shell {
         let image = Some((record, round, image));
         self.waiting.push_back(Group { records: self.records.take(None), image });
     }
-    fn listens(&self) -> bool {
+    fn has_subscriber(&self) -> bool {
         true
     }
-    fn tell(&mut self, events: &Batch) -> Result<(), LogError> {
+    fn deliver_events(&mut self, events: &Batch) -> Result<(), LogError> {
         self.durable_events.push(events.clone());
         Ok(())
     }
@@ -369,7 +369,7 @@ impl World<'_> {
         home.ready.clear();
         let shell = Shell {
             records: log.batch(),
-            stable: log.stable(),
+            stable: log.durable(),
             log,
             waiting: VecDeque::new(),
             flushing: None,
@@ -873,7 +873,7 @@ impl World<'_> {
             }
             let kept = shell.log.snapshot_at(record, round, &image);
             if !dies {
-                done = kept.map(|()| shell.log.stable());
+                done = kept.map(|()| shell.log.durable());
             }
         }
         match done {

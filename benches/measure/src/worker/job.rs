@@ -5,7 +5,7 @@ use crate::{Deployed, Gains, Sweep, WorkloadFile, gains};
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::LaunchOptions;
-use anabranch_verifier::equivalence::check::{Judgement, Options, TableSource, of_compiled};
+use anabranch_verifier::equivalence::comparison::{Judgement, Options, TableSource, of_compiled};
 use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

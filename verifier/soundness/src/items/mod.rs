@@ -13,7 +13,7 @@ use anabranch_lang::ir::{Protocol, RelId, RoleId, Routing};
 use anabranch_rewriter::cohash::{cohash, cohash_by, force, force_by};
 use anabranch_rewriter::partial::{force_partial, partial};
 use anabranch_rewriter::routing::Routings;
-use anabranch_rewriter::{Cut, Refusal, cuts};
+use anabranch_rewriter::{Cut, Decoupling, Refusal};
 use anabranch_verifier::equivalence::sample::{Runs, sampled};
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
 use anabranch_verifier::model::Scope;
@@ -161,9 +161,9 @@ impl Entry {
     pub fn rewrite(&self, p: &Protocol, forced: bool) -> Result<Protocol, Box<Refusal>> {
         match self.how {
             How::Split(name, heads) => {
-                let found = cuts::DECOUPLINGS.iter().find(|(n, ..)| *n == name).expect("a decoupling");
+                let found = Decoupling::named(name).expect("a decoupling");
                 let cut = Cut::new("node", "part", heads);
-                (found.1)(p, &if forced { cut.forced() } else { cut }).map(|r| r.protocol)
+                found.apply(p, &if forced { cut.forced() } else { cut }).map(|r| r.protocol)
             }
             How::Cohash(key) if forced => force_by(p, role(p), key),
             How::Cohash(key) => cohash_by(p, role(p), key).map(|r| r.protocol),

@@ -258,7 +258,7 @@ impl Expander<'_> {
             Ok(text) => text,
             Err(problem) => {
                 self.unread = true;
-                self.errors.push(Diagnostic::error("module", literal.span(), problem));
+                self.errors.push(Diagnostic::error("module", literal.span(), problem.to_string()));
                 return;
             }
         };
