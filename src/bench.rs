@@ -81,8 +81,8 @@ pub fn run(args: &Bench, protocols: &Protocols) -> Result {
 
 /// Parses the text that is embedded in a compiled protocol.
 fn rules_of(protocol: &dyn Protocol) -> Result<anabranch_lang::ir::Protocol> {
-    let rules = anabranch_lang::parse_str(protocol.text()).protocol;
-    rules.ok_or_else(|| anyhow!("the rules of `{}` cannot be read", protocol.name()))
+    let rules = anabranch_lang::parse_str(protocol.text).protocol;
+    rules.ok_or_else(|| anyhow!("the rules of `{}` cannot be read", protocol.name))
 }
 
 const LOCAL: &str = "
@@ -162,7 +162,7 @@ fn start(
         Some(file) => file.workload(protocol, &deployment.layout()),
         None => Workload::new(protocol, &deployment.layout(), &mix, &shape),
     };
-    let workload = workload.with_context(|| protocol.name()).or_usage()?;
+    let workload = workload.with_context(|| protocol.name).or_usage()?;
     let sizes: Vec<String> = deployment
         .roles
         .iter()
@@ -171,14 +171,14 @@ fn start(
             n => format!("{} {} of {n} partitions", r.instances, r.name),
         })
         .collect();
-    eprintln!("{}: {}, durability {:?}", protocol.name(), sizes.join(", "), deployment.durability);
-    if let (None, None, Some(first)) = (file, &args.request, protocol.requests().first()) {
+    eprintln!("{}: {}, durability {:?}", protocol.name, sizes.join(", "), deployment.durability);
+    if let (None, None, Some(first)) = (file, &args.request, protocol.requests.first()) {
         eprintln!(
             "  clients send `{}` with random arguments; change this with `--request` and `--arg`, or `--workload`",
             first.name
         );
     }
-    let (name, protocol) = (protocol.name(), shared(protocol));
+    let (name, protocol) = (protocol.name, shared(protocol));
     let mut target = match args.running {
         true => Deployed::attach(name, protocol, &deployment, workload),
         // The nodes are not supervised, because a restart would hide a node's exit from the measurement.
@@ -202,16 +202,16 @@ fn deployments(
     let mut found: Vec<Option<Deployment>> = measured.iter().map(|_| None).collect();
     for path in &args.deployment {
         let (protocol, deployment) = load_deployment(path, protocols)?;
-        let Some(at) = measured.iter().position(|p| p.name() == protocol.name()) else {
+        let Some(at) = measured.iter().position(|p| p.name() == protocol.name) else {
             let message = format!(
                 "{}: this file deploys `{}`, which is not one of the protocols to measure",
                 path.display(),
-                protocol.name()
+                protocol.name
             );
             return Err(usage(message));
         };
         if found[at].replace(deployment).is_some() {
-            return Err(usage(format!("two deployments of `{}` are given", protocol.name())));
+            return Err(usage(format!("two deployments of `{}` are given", protocol.name)));
         }
     }
     let partitions = partitions(&args.partitions, measured)?;
@@ -223,7 +223,7 @@ fn deployments(
                 let instances = workload.map(WorkloadFile::instances).unwrap_or_default();
                 let mut deployment = default_deployment(*protocol, out.first(), &instances, &partitions)?;
                 // In the default data directory, nodes would find the data of a real deployment.
-                deployment.data_dir = data.join(protocol.name());
+                deployment.data_dir = data.join(protocol.name);
                 deployment.durability = match workload.and_then(WorkloadFile::durability) {
                     Some("group-commit") => Durability::GroupCommit,
                     Some("speculative") => Durability::Speculative,
@@ -270,7 +270,7 @@ fn default_deployment(
     instances: &BTreeMap<String, u32>,
     partitions: &[(Option<String>, u32)],
 ) -> Result<Deployment> {
-    let (requests, infos) = (protocol.requests(), protocol.role_infos());
+    let (requests, infos) = (protocol.requests.clone(), protocol.role_infos);
     // A role takes requests if any part of it does.
     let whole = |role: usize| infos[role].whole.map_or(role, usize::from);
     let takes = |role: usize| requests.iter().any(|r| whole(usize::from(r.role)) == role);
@@ -278,10 +278,10 @@ fn default_deployment(
         let same = base.and_then(|base| base.roles.iter().find(|r| r.name == *name));
         same.map_or(if takes(role) { 1 } else { 3 }, |r| r.instances)
     };
-    let requested: Vec<u32> = protocol.roles().iter().enumerate().map(size).collect();
+    let requested: Vec<u32> = protocol.roles.iter().enumerate().map(size).collect();
     let rules = rules_of(protocol)?;
     let permitted = rules.permitted_instances(instances, |role| requested[role.index()]);
-    let sizes: Vec<u32> = (0..requested.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
+    let sizes: Vec<u32> = (0..requested.len()).map(|role| permitted[protocol.roles[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
     for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
         // All roles of a sharded protocol have the same number of partitions.
@@ -367,12 +367,11 @@ fn load(args: &Bench, running: &mut [Deployed]) -> Result<Report> {
 
 /// Says where a running deployment has durable rows or commands, or may have.
 fn stored_data(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
-    let (layout, logged) = (deployment.layout(), protocol.logged());
+    let (layout, logged) = (deployment.layout(), protocol.logged.clone());
     deployment.present_nodes().into_iter().find_map(|node| {
         let role = layout.position(node)?.role;
         // Variables have a row from the start.
-        let is_machine =
-            |name: &str| protocol.declarations().machines.iter().any(|m| (m.role, m.name) == (role, name));
+        let is_machine = |name: &str| protocol.machines.iter().any(|m| (m.role, m.name) == (role, name));
         let mut own =
             logged.iter().filter(|l| l.role == role && (l.key > 0 || is_machine(l.name))).peekable();
         let name = own.peek().map(|_| deployment.node_name(node))?;

@@ -26,12 +26,12 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     let timeout = parse_duration(&args.timeout).ok_or_else(|| {
         usage(format!("{:?} is not a duration\n  help: write it as 500ms or 5s", args.timeout))
     })?;
-    let requests = protocol.requests();
+    let requests = protocol.requests.clone();
     let info = requests.iter().find(|r| r.name == args.request).ok_or_else(|| {
         let all: Vec<String> = requests.iter().map(|info| signature(protocol, info)).collect();
         let message = format!(
             "`{}` has no request `{}`\n  help: available requests: {}",
-            protocol.name(),
+            protocol.name,
             args.request,
             all.join(", ")
         );
@@ -44,7 +44,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     }
     let own = Value::Addr(info.role, args.at.unwrap_or(0));
     for value in values.iter().chain([&own]) {
-        deployment.layout().has_all(value, protocol.roles()).or_usage()?;
+        deployment.layout().has_all(value, protocol.roles).or_usage()?;
     }
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
@@ -69,7 +69,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
 }
 
 fn signature(protocol: &dyn Protocol, info: &RequestInfo) -> String {
-    let column = |(name, schema): &(&str, Schema)| format!("{name}: {}", schema.named(protocol.roles()));
+    let column = |(name, schema): &(&str, Schema)| format!("{name}: {}", schema.named(protocol.roles));
     format!("{}({})", info.name, info.args.iter().map(column).collect::<Vec<_>>().join(", "))
 }
 
@@ -80,9 +80,9 @@ fn arguments(protocol: &dyn Protocol, info: &RequestInfo, texts: &[String]) -> R
         return Err(usage(message));
     }
     let parse = |((name, schema), text): (&(&str, Schema), &String)| {
-        schema.parse(text, protocol.roles()).map_err(|e| {
-            usage(format!("argument `{name}: {}`: {e}\n  {text}", schema.named(protocol.roles())))
-        })
+        schema
+            .parse(text, protocol.roles)
+            .map_err(|e| usage(format!("argument `{name}: {}`: {e}\n  {text}", schema.named(protocol.roles))))
     };
     info.args.iter().zip(texts).map(parse).collect()
 }
@@ -93,7 +93,7 @@ fn report(
     outcome: std::result::Result<Value, CallError<Value>>,
     format: Format,
 ) -> Exit {
-    let roles = protocol.roles();
+    let roles = protocol.roles;
     let (exit, value, text) = match outcome {
         Ok(reply) => {
             let Value::Tuple(items) = &reply else { unreachable!("replies are tuples") };

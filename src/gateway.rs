@@ -82,7 +82,7 @@ pub fn run(args: &Gateway, protocols: &Protocols) -> Result {
             .with_context(failed)?;
         println!(
             "serving {} at {}://{}/",
-            protocol.name(),
+            protocol.name,
             access.scheme(),
             listener.local_addr().with_context(failed)?
         );
@@ -90,7 +90,7 @@ pub fn run(args: &Gateway, protocols: &Protocols) -> Result {
         let server = Arc::new(Server {
             protocol,
             layout: deployment.layout(),
-            requests: protocol.requests(),
+            requests: protocol.requests.clone(),
             description: openapi::describe(protocol).to_string().into(),
             most_bytes,
             timeout,
@@ -123,7 +123,7 @@ struct Server {
 impl Server {
     fn format(&self) -> Format<'_> {
         let (layout, most_bytes) = (Some(&*self.layout), Some(self.most_bytes));
-        Format { roles: self.protocol.roles(), layout, bytes: Some(&BASE64), most_bytes }
+        Format { roles: self.protocol.roles, layout, bytes: Some(&BASE64), most_bytes }
     }
 
     async fn respond(self: Arc<Server>, request: Request<Bytes>) -> HttpResponse {

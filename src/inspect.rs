@@ -99,14 +99,14 @@ fn rows(
     table: &str,
 ) -> Result<std::result::Result<(), QueryError>> {
     let role = deployment.layout().position(node).map_or(0, |position| position.role);
-    let tables = protocol.tables();
+    let tables = protocol.tables.clone();
     let Some(info) = tables.iter().find(|t| t.name == table && t.role == role) else {
         // If no node is named, skip the nodes whose role does not have this table.
         if args.node.is_none() && tables.iter().any(|t| t.name == table) {
             return Ok(Ok(()));
         }
         let all: Vec<&str> = tables.iter().filter(|t| t.role == role && !t.ghost).map(|t| t.name).collect();
-        let role = protocol.roles()[usize::from(role)];
+        let role = protocol.roles[usize::from(role)];
         let all = if all.is_empty() { "none".into() } else { all.join(", ") };
         let message = format!("`{role}` has no table or view `{table}`\n  help: its tables and views: {all}");
         return Err(usage(message));
@@ -119,7 +119,7 @@ fn rows(
         Ok(rows) => rows,
         Err(error) => return Ok(Err(error)),
     };
-    let roles = protocol.roles();
+    let roles = protocol.roles;
     let shown = &rows[..rows.len().min(args.limit)];
     match args.format {
         Format::Json => {

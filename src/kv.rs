@@ -91,7 +91,7 @@ pub fn run(args: &Kv) -> Result {
             }
             groups.push(deployment);
         }
-        if groups.iter().any(|group| group.protocol != proxy.protocol.name()) {
+        if groups.iter().any(|group| group.protocol != proxy.protocol.name) {
             return Err(usage("all shards must use the same protocol"));
         }
         check_shard_order(&args.deployment, &groups)?;

@@ -117,11 +117,11 @@ async fn connect_to(deployment: &Deployment) -> Result<Logs> {
 
 fn deployment(name: &LogName, protocols: &Protocols) -> Result<Deployment> {
     let (protocol, deployment) = running(&name.deployment, protocols)?;
-    if protocol_named(protocol.name()).is_none() {
+    if protocol_named(protocol.name).is_none() {
         let message = format!(
             "{} is a deployment of `{}`, which has no logs\n  help: use a deployment file with `protocol = \"log\"` or `\"log_sharded\"`",
             name.deployment.display(),
-            protocol.name()
+            protocol.name
         );
         return Err(usage(message));
     }

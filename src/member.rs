@@ -258,7 +258,7 @@ pub fn members(
     joins: Option<bool>,
 ) -> Result<Option<Vec<u32>>> {
     let position = deployment.layout().position(node).expect("a node of the layout");
-    let role = protocol.role_infos()[usize::from(position.role)].whole.unwrap_or(position.role);
+    let role = protocol.role_infos[usize::from(position.role)].whole.unwrap_or(position.role);
     let list = Schema::List(Box::new(Schema::Addr(role)));
     let Some(request) = membership(protocol, role) else { return Ok(None) };
     let own = joins.map(|_| Value::Addr(role, position.instance));

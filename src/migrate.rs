@@ -53,7 +53,7 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
         };
         let identity = Identity {
             deployment: deployment.name.clone(),
-            protocol: protocol.name().to_string(),
+            protocol: protocol.name.to_string(),
             node: node.clone(),
             catalog: Catalog::of(protocol, position.role).encode(),
         };
@@ -111,7 +111,7 @@ fn prepare(
     owner: &Owner,
     old: &Contents,
 ) -> Result<Contents> {
-    if owner.protocol != protocol.name() || owner.position != position {
+    if owner.protocol != protocol.name || owner.position != position {
         let NodePosition { role, instance, partition } = owner.position;
         let message = format!(
             "{} belongs to another node: protocol `{}`, role {role}, instance {instance}, partition {partition}\n  \
@@ -126,7 +126,7 @@ fn prepare(
         Some(relations) => relations,
         None => user_relations(args, protocol, deployment, owner)?,
     };
-    let role = protocol.roles()[usize::from(position.role)];
+    let role = protocol.roles[usize::from(position.role)];
     let new = convert::convert(role, &relations, old).with_context(|| deployment.node_name(position))?;
     let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), position) };
     convert::replay(protocol.node(setup).as_mut(), &new).with_context(|| {
@@ -191,7 +191,7 @@ fn user_relations(
             "format 2 stores no schema, so this command cannot check that the data matches `{}`\n  help: if the durable \
              relations have the same order, columns and types as in the program that wrote the data, add \
              `--relations-unchanged`",
-            protocol.name()
+            protocol.name
         )));
     }
     check_supported(protocol, deployment)?;
@@ -217,8 +217,8 @@ fn user_relations(
 fn parse_tag<'a>(protocol: &dyn Protocol, text: &'a str) -> Option<(u16, &'a str, u64)> {
     let (path, tag) = text.split_once('=')?;
     let (role, name) = path.split_once('.')?;
-    let role = protocol.roles().iter().position(|known| *known == role)? as u16;
-    let exists = protocol.logged().iter().any(|info| info.role == role && info.name == name);
+    let role = protocol.roles.iter().position(|known| *known == role)? as u16;
+    let exists = protocol.logged.iter().any(|info| info.role == role && info.name == name);
     exists.then_some((role, name, tag.parse().ok()?))
 }
 
@@ -234,7 +234,7 @@ fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> Result<(
              read the rows with `inspect` of the old program, and write them to a new deployment"
         );
     }
-    let infos = protocol.role_infos();
+    let infos = protocol.role_infos;
     let whole = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
     for (role, size) in (0u16..).zip(&deployment.roles) {
         let has_state = |part: u16| Relation::all(protocol, part).iter().any(|r| r.kind != Kind::Event);

@@ -24,7 +24,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let index = nodes(&deployment, Some(&args.node))?[0];
     let position = deployment.layout().position(index).expect("an index of this layout");
     // Check that the node has durable state before telling the user to stop other nodes.
-    let group = fate_of(&protocol.role_infos(), &deployment.layout(), index).into_iter();
+    let group = fate_of(&protocol.role_infos, &deployment.layout(), index).into_iter();
     has_disk(protocol, &deployment, position).map_err(|error| {
         let mut positions = group.clone().filter_map(|node| deployment.layout().position(node));
         let durable_node = positions
@@ -161,7 +161,8 @@ fn obstacle(
     members: Result<Option<Vec<u32>>>,
 ) -> Option<(String, &'static str)> {
     let position = survey.deployment().layout().position(node).expect("an index of this layout");
-    if survey.is_stopped() && (protocol.role(position.role).votes || has_state(survey.deployment(), position)) {
+    if survey.is_stopped() && (protocol.role(position.role).votes || has_state(survey.deployment(), position))
+    {
         let why = "no node of this deployment responds, so none can confirm that its state is recoverable";
         return Some((why.into(), "check that this is the right deployment file and start the other nodes"));
     }

@@ -19,7 +19,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     let protocol = named(protocols, &file.protocol)?;
     let plan = file.plan(protocol).with_context(name).or_usage()?;
     let tester = file.tester(protocol, &usual_checks(protocol)).with_context(name).or_usage()?;
-    if file.fingerprint != format!("{:016x}", protocol.fingerprint()) {
+    if file.fingerprint != format!("{:016x}", protocol.fingerprint) {
         eprintln!("note: `{}` has changed since this counterexample was found", file.protocol);
     }
     let replaying = print_after_delay("still replaying: every tick is interpreted to find the rules that fired. A counterexample that `verify` has shrunk replays faster".into());
@@ -37,7 +37,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
         eprintln!("wrote the diagram {}", path.display());
     }
     if let Some(path) = &args.test {
-        let protocol = format!("{}::protocol()", protocol.module());
+        let protocol = format!("{}::protocol()", protocol.module);
         crate::source::write_output(&args.file, path, &file.as_test(&tester, &protocol, &name()))?;
         eprintln!(
             "wrote the test {}\n  check its two paths: `{protocol}` and the counterexample file\n  add `anabranch-verifier` to `dev-dependencies`",

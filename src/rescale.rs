@@ -87,7 +87,7 @@ impl<'a> Task<'a> {
             let rows = Vec::from_iter(tables.iter().map(|(table, rows)| format!("{table} {rows}")));
             println!("{node}: rows of {}", rows.join(", "));
         }
-        let (name, file) = (self.change.protocol.name(), self.change.new.path().display());
+        let (name, file) = (self.change.protocol.name, self.change.new.path().display());
         match self.args.target.is_some() && self.args.volumes.is_none() {
             true => println!("`{name}` is ready; {file} describes it"),
             false => println!("the data is converted; start `{name}` with {file}"),

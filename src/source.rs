@@ -173,7 +173,7 @@ pub fn constant(protocol: &Protocol, param: &Param, value: &Value) -> Option<Con
     }
     match Ty::parse(&param.ty, protocol) {
         Ty::Duration => parse_duration(value.as_str()?).map(Constant::Millis),
-        ty => Some(Constant::Rust(Tokens(rust(&ty, value)?.parse().ok()?))),
+        ty => Some(Constant::Rust(Tokens::new(rust(&ty, value)?.parse().ok()?))),
     }
 }
 

@@ -117,7 +117,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         }
         let text = match args.format {
             Format::Json => rows.iter().map(|row| row.json(&problems)).collect(),
-            Format::Text => screen(protocol.name(), &rows, &problems),
+            Format::Text => screen(protocol.name, &rows, &problems),
         };
         // Draw over the previous screen, because clearing it first would flicker.
         let text = match args.watch && args.format == Format::Text && out.is_terminal() {

@@ -88,13 +88,13 @@ pub(crate) struct Instance {
 
 /// All instances, ordered by role.
 pub(crate) fn instances(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<Instance> {
-    let (layout, infos) = (deployment.layout(), protocol.role_infos());
+    let (layout, infos) = (deployment.layout(), protocol.role_infos);
     let mut all: BTreeMap<(u16, u32), Vec<NodeIndex>> = BTreeMap::new();
     for position in (0..layout.nodes()).filter_map(|node| layout.position(NodeIndex(node))) {
         let whole = infos[usize::from(position.role)].whole.unwrap_or(position.role);
         all.entry((whole, position.instance)).or_default().push(layout.index(position));
     }
-    let name = |role: u16, number| format!("{}.{number}", protocol.roles()[usize::from(role)]);
+    let name = |role: u16, number| format!("{}.{number}", protocol.roles[usize::from(role)]);
     all.into_iter()
         .map(|((role, number), nodes)| Instance { role, name: name(role, number), nodes })
         .collect()
@@ -172,8 +172,8 @@ impl<'a> Site<'a> {
 
     /// The limits of a role's nodes. A part inherits those of the role that it was split from.
     fn resources(&self, role: u16) -> Resources {
-        let whole = self.protocol.role_infos()[usize::from(role)].whole;
-        let own = |role: u16| self.installation.role_resources.get(self.protocol.roles()[usize::from(role)]);
+        let whole = self.protocol.role_infos[usize::from(role)].whole;
+        let own = |role: u16| self.installation.role_resources.get(self.protocol.roles[usize::from(role)]);
         let chain = [Some(role), whole].into_iter().flatten().filter_map(own);
         chain.chain([&self.installation.resources]).fold(Resources::default(), |all, next| all.or(*next))
     }

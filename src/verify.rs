@@ -44,7 +44,8 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         ));
     }
     let protocol = named(protocols, &args.protocol)?;
-    let problems = protocol.functions().map_or_else(Vec::new, |functions| functions.check(&protocol.calls()));
+    let problems =
+        protocol.functions.as_deref().map_or_else(Vec::new, |functions| functions.check(&protocol.calls));
     problems
         .iter()
         .for_each(|problem| eprintln!("warning: the nodes of this protocol would not start: {problem}"));
@@ -79,9 +80,8 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     }
     let (layout, params, deployed) = scope(args, protocol, rules)?;
     let faults = Faults::parse(&args.faults).or_usage()?;
-    if let Some(name) = args.may_wait.iter().find(|name| protocol.requests().iter().all(|r| r.name != *name))
-    {
-        return Err(usage(format!("--may-wait: `{}` has no request `{name}`", protocol.name())));
+    if let Some(name) = args.may_wait.iter().find(|name| protocol.requests.iter().all(|r| r.name != *name)) {
+        return Err(usage(format!("--may-wait: `{}` has no request `{name}`", protocol.name)));
     }
     let tester = || {
         let mut tester = Tester::new(protocol, layout.clone(), params.clone())?;
@@ -95,7 +95,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         workload.add_argument(protocol, given).context("--arg").or_usage()?;
     }
     if workload.is_empty() {
-        return Err(usage(format!("`{}` has no requests, so there is nothing to simulate", protocol.name())));
+        return Err(usage(format!("`{}` has no requests, so there is nothing to simulate", protocol.name)));
     }
     let options = Options {
         seeds: args.seeds.unwrap_or(1000),
@@ -119,13 +119,13 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     if !args.json {
         let shown = |param: &ParamInfo| {
             let value = params.get(param.name).filter(|value| param.default.as_ref() != Some(value))?;
-            Some(format!(", {}={}", param.name, param.schema.print(value, protocol.roles())))
+            Some(format!(", {}={}", param.name, param.schema.print(value, protocol.roles)))
         };
         eprintln!(
             "{}: {}{}, faults {}",
-            protocol.name(),
-            counted(protocol.roles().iter().copied(), &layout),
-            protocol.params().iter().filter_map(shown).collect::<String>(),
+            protocol.name,
+            counted(protocol.roles.iter().copied(), &layout),
+            protocol.params.iter().filter_map(shown).collect::<String>(),
             options.shape.faults
         );
     }
@@ -164,7 +164,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         .map_err(|problems| usage(problems.join("\n")))?;
     drop(running);
     bar.finish_and_clear();
-    if !args.json && protocol.requests().iter().any(|request| request.gone.is_some()) {
+    if !args.json && protocol.requests.iter().any(|request| request.gone.is_some()) {
         eprintln!(
             "note: rules read `gone`, so a fifth of the clients disconnect early; their requests count as unknown or not executed"
         );

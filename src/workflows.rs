@@ -142,8 +142,8 @@ struct Service {
 impl Service {
     fn new(file: &Path, protocols: &Protocols) -> Result<Service> {
         let (protocol, deployment) = running(file, protocols)?;
-        if protocol.name() != "workflows" {
-            let message = format!("{} deploys `{}`, which has no runs", file.display(), protocol.name());
+        if protocol.name != "workflows" {
+            let message = format!("{} deploys `{}`, which has no runs", file.display(), protocol.name);
             return Err(usage(message));
         }
         Ok(Service { protocol, deployment })
@@ -173,9 +173,9 @@ impl Service {
     /// Computes a function's next step with this program's code, or why it cannot continue. Has no external side
     /// effects.
     fn next(&self, arguments: [Value; 5]) -> Result<std::result::Result<Value, String>> {
-        let calls = self.protocol.calls();
+        let calls = self.protocol.calls.clone();
         let call = calls.iter().find(|call| call.name == "advance");
-        let (Some(call), Some(functions)) = (call, self.protocol.functions()) else {
+        let (Some(call), Some(functions)) = (call, self.protocol.functions.as_deref()) else {
             return Err(usage(
                 "this program has no workflow functions\n  help: run this subcommand with the program that defines them",
             ));
@@ -199,12 +199,12 @@ impl Service {
 
     /// The schema of a value whose type only the program's functions know.
     fn inside(&self, name: &str) -> Option<Schema> {
-        self.protocol.functions()?.inside(name)
+        self.protocol.functions.as_deref()?.inside(name)
     }
 
     /// Parses a value that the user typed, and encodes it for a run. `of` names the function or signal in errors.
     fn written(&self, of: &str, schema: &Schema, text: &str) -> Result<Value> {
-        let value = schema.parse(text, self.protocol.roles());
+        let value = schema.parse(text, self.protocol.roles);
         let value = value.map_err(|error| usage(format!("`{of}` takes `{schema}`: {error}\n  {text}")))?;
         kept::encode_value(schema, &value).map(Value::Bytes).or_usage()
     }
@@ -214,7 +214,7 @@ impl Service {
         let Value::Bytes(bytes) = value else { return format!("{value:?}") };
         let known = self.inside(name).or_else(|| kept::schema_of(bytes)).and_then(|schema| {
             let value = kept::decode_value(&schema, bytes).ok()?;
-            Some(schema.print(&value, self.protocol.roles()))
+            Some(schema.print(&value, self.protocol.roles))
         });
         json_of(value).or(known).unwrap_or_else(|| format!("{} bytes", bytes.len()))
     }
@@ -274,8 +274,10 @@ fn report_unreachable(unreachable: &[String], otherwise: Exit) -> Exit {
 }
 
 fn list(runs: &Service) -> Result {
-    let (rows, unreachable) = runs
-        .rows(&["running", "step", "last_error", "stopping", "done", "wants", "lock"], Control::rows_in_brief)?;
+    let (rows, unreachable) = runs.rows(
+        &["running", "step", "last_error", "stopping", "done", "wants", "lock"],
+        Control::rows_in_brief,
+    )?;
     let lines = lines_of(&rows);
     match lines.is_empty() {
         true if unreachable.is_empty() => println!("no runs"),
@@ -463,7 +465,8 @@ fn text(value: &Value) -> String {
 fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
     let all = |table: &'static str| nodes.iter().filter_map(move |rows| rows.get(table)).flatten().map(items);
     let steps: BTreeMap<String, String> = all("step").map(|row| (text(&row[0]), shown(&row[2]))).collect();
-    let errors: BTreeMap<String, String> = all("last_error").map(|row| (text(&row[0]), text(&row[1]))).collect();
+    let errors: BTreeMap<String, String> =
+        all("last_error").map(|row| (text(&row[0]), text(&row[1]))).collect();
     let stopping: BTreeSet<String> = all("stopping").map(|row| text(&row[0])).collect();
     let holders: BTreeMap<&Value, &Value> = all("lock").map(|row| (&row[0], &row[1])).collect();
     let holder = |row: &[Value]| Some((text(&row[0]), text(items(holders.get(&row[1])?).get(1)?)));

@@ -3,9 +3,9 @@
 use anabranch::core::node::Protocol;
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
+use anabranch_measure::worker::Outages;
 use anabranch_protocols::multi_paxos::{multi_paxos, multi_paxos_scaled, multi_paxos_sharded};
 use anabranch_protocols::two_pc::{two_pc, two_pc_scaled};
-use anabranch_measure::worker::Outages;
 use anabranch_verifier::sim::Tester;
 use anabranch_verifier::sim::outage::{REQUESTS, fatal_sets};
 
@@ -24,7 +24,7 @@ fn estimate(
     let fatal = fatal_sets(tester, &vec![(request.tag, args); REQUESTS]).unwrap();
     move |protocol, partitions| {
         let mut deployment = Deployment::local(protocol, instances);
-        for (role, info) in deployment.roles.iter_mut().zip(protocol.role_infos()) {
+        for (role, info) in deployment.roles.iter_mut().zip(protocol.role_infos) {
             role.partitions = if info.partitioned { partitions } else { 1 };
         }
         let Outages { hosts, singles, pairs } = Outages::of(original, &fatal, protocol, &deployment.layout());

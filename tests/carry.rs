@@ -80,7 +80,7 @@ fn in_the_simulator() {
         }
     };
     let workload = Workload::of(protocol(), Arc::new(layout), Arc::new(request));
-    let tag = protocol().requests().iter().find(|request| request.name == "balance").unwrap().tag;
+    let tag = protocol().requests.iter().find(|request| request.name == "balance").unwrap().tag;
     for seed in 0..setting("SEEDS", 60) {
         let mut plan = tester.plan(&shape, &workload, seed);
         let read = |number| {

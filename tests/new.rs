@@ -78,8 +78,9 @@ fn nodes_tools_and_workers_agree_on_the_features_of_their_dependencies() {
     );
     std::fs::copy(root.join("Cargo.lock"), made.join("Cargo.lock")).unwrap();
     let worker = root.join("benches/measure");
-    let worker =
-        format!("[dependencies]\nanabranch-measure = {{ path = {worker:?}, features = [\"worker\"], optional = true }}\n");
+    let worker = format!(
+        "[dependencies]\nanabranch-measure = {{ path = {worker:?}, features = [\"worker\"], optional = true }}\n"
+    );
     let manifest = std::fs::read_to_string(made.join("Cargo.toml")).unwrap();
     std::fs::write(made.join("Cargo.toml"), manifest.replace("[dependencies]\n", &worker)).unwrap();
     let graph = |features: &str| {

@@ -59,7 +59,7 @@ fn protocol(name: &str) -> Option<&'static dyn Protocol> {
         two_pc::protocol(),
         two_pc_scaled::protocol(),
     ];
-    all.into_iter().chain(payer::protocols()).find(|protocol| protocol.name() == name)
+    all.into_iter().chain(payer::protocols()).find(|protocol| protocol.name == name)
 }
 
 /// A program in `dir` that has only this protocol, as a user's would. It is this program under the protocol's name.

@@ -69,7 +69,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 /// Finds a key that is routed to `shard`. `arguments` builds the request's arguments from a key.
 fn key_in<A: Data>(shard: u32, protocol: &dyn Protocol, request: &str, arguments: fn(&str) -> A) -> String {
-    let route = protocol.requests().iter().find(|it| it.name == request).unwrap().route.unwrap();
+    let route = protocol.requests.iter().find(|it| it.name == request).unwrap().route.unwrap();
     let is_in_shard = |key: &String| {
         let mut bytes = Vec::new();
         arguments(key).encode(&mut bytes);

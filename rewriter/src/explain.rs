@@ -576,7 +576,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     let by_id = |option: &RewriteOption| match &option.rewrite {
         Rewrite::Cohash { key, .. } | Rewrite::Partial { key, .. } => {
             let mut columns = p.relations.iter().filter(|r| r.role == Some(role)).flat_map(|r| &r.columns);
-            columns.any(|c| c.name == *key && c.ty.0.to_string() == "Id")
+            columns.any(|c| c.name == *key && c.ty.stream().to_string() == "Id")
         }
         _ => false,
     };
@@ -607,7 +607,8 @@ fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
         let atoms = query::atoms(&rule.body).into_iter().map(|(atom, _)| atom);
         let event = atoms.filter(|atom| !atom.negated).map(|atom| (atom, p.relation(atom.rel)));
         let (_, event) = event.into_iter().find(|(atom, r)| r.is_event() || atom.version == Version::New)?;
-        let column = event.columns.first().filter(|c| !matches!(&*c.ty.0.to_string(), "Req" | "Id"))?;
+        let column =
+            event.columns.first().filter(|c| !matches!(&*c.ty.stream().to_string(), "Req" | "Id"))?;
         Some(format!("{}({})", event.name, column.name))
     };
     p.rules.iter().filter(generates_value).filter_map(first).collect()

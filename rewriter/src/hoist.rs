@@ -109,7 +109,7 @@ fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Violation> {
             .here("in the prefix it would be evaluated for every match")
             .help("write this rule outside the block, or use `checked_sub` and its like"));
     }
-    let takes_type = syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| takes_its_type(&e));
+    let takes_type = guard.tokens.expr().is_some_and(takes_its_type);
     if takes_type || guard.vars.is_empty() {
         return Err(Violation::new(
             "types",
@@ -126,8 +126,8 @@ fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Violation> {
 fn has_one_type(p: &Protocol, block: &[&Rule], guard: &Expr) -> Result<(), Violation> {
     let uses = block.iter().flat_map(|rule| typed_head(p, &rule.head));
     let types: BTreeSet<String> =
-        uses.filter(|(e, _)| e.tokens == guard.tokens).map(|(_, ty)| ty.0.to_string()).collect();
-    if types.len() > 1 && syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| is_open(&e)) {
+        uses.filter(|(e, _)| e.tokens == guard.tokens).map(|(_, ty)| ty.stream().to_string()).collect();
+    if types.len() > 1 && guard.tokens.expr().is_some_and(is_open) {
         let message = format!(
             "this calculation has several types in its block: `{}`",
             Vec::from_iter(types).join("`, `")
@@ -190,9 +190,11 @@ fn bind(p: &Protocol, rule: &mut Rule, values: &[(Expr, String)]) {
         for (e, old) in walk::head_exprs_mut(&mut rule.head).into_iter().zip(head_exprs(&before.head)) {
             if e.tokens != old.tokens {
                 let vars = Vec::from_iter(old.vars.iter().chain(&e.vars).cloned());
-                let (parts, last) =
-                    (vars.iter().map(|name| Tokens::name(name).0), syn::Index::from(old.vars.len()));
-                *e = Expr { tokens: Tokens(quote!((#(#parts),*).#last)), vars, var: None, ..e.clone() };
+                let (parts, last) = (
+                    vars.iter().map(|name| Tokens::name(name).stream().clone()),
+                    syn::Index::from(old.vars.len()),
+                );
+                *e = Expr { tokens: Tokens::new(quote!((#(#parts),*).#last)), vars, var: None, ..e.clone() };
             }
         }
     }

@@ -419,7 +419,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
     // columns whose arithmetic may fail.
     let may_be_none = |l: &Literal| matches!(l, Literal::Atom(a) if !matches!(p.relation(a.rel).kind, RelationKind::Instances(_)));
     let (thins, fails) =
-        (spread.iter().any(may_be_none), head_exprs(&head).iter().any(|e| may_fail(&e.tokens.0)));
+        (spread.iter().any(may_be_none), head_exprs(&head).iter().any(|e| may_fail(e.tokens.stream())));
     for ((id, args, _), parts) in feeds.iter().zip(&cut) {
         let body = &p.rules[id.index()].body;
         let from = body.iter().position(|l| thins && parts.spread.contains(l)).unwrap_or(body.len());

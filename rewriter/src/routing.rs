@@ -54,7 +54,7 @@ pub fn text(routing: &Routing) -> String {
 
 /// An expression as text, without the extra spaces of printed tokens.
 pub fn plain(e: &Expr) -> String {
-    spaced(&e.tokens.0)
+    spaced(e.tokens.stream())
 }
 
 /// Like [`plain`], for any tokens. Literals are unchanged, since these strings are compared.
@@ -152,14 +152,14 @@ pub(crate) fn closed(text: &str) -> Option<Expr> {
 /// A routing as it is written into a protocol. A number without a suffix would be an `i32` there.
 pub(crate) fn typed(routing: &Routing) -> Routing {
     let Routing::By(e) = routing else { return routing.clone() };
-    let number = syn::parse2::<syn::LitInt>(e.tokens.0.clone()).ok().filter(|n| n.suffix().is_empty());
+    let number = syn::parse2::<syn::LitInt>(e.tokens.stream().clone()).ok().filter(|n| n.suffix().is_empty());
     let number = number.and_then(|n| closed(&format!("{}u64", n.base10_parse::<u64>().ok()?)));
     Routing::By(number.unwrap_or_else(|| e.clone()))
 }
 
 fn made(tokens: TokenStream, vars: Vec<String>, var: Option<String>) -> Expr {
     let place = Place(Span::call_site());
-    Expr { leaf: LeafId(0), tokens: Tokens(tokens), holes: Vec::new(), vars, var, on_error: None, place }
+    Expr { leaf: LeafId(0), tokens: Tokens::new(tokens), holes: Vec::new(), vars, var, on_error: None, place }
 }
 
 /// A key as a plan writes it: `txn`, `prepare.txn`, `prepare by hash(&value)`.

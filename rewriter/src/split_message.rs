@@ -64,8 +64,9 @@ impl SplitMessage {
 pub fn split_message(p: &Protocol, step: &SplitMessage) -> Outcome {
     let done = Division::of(p, step).and_then(|division| Ok((division.apply(p, step)?, division)));
     let (protocol, division) = done.map_err(|why| why.refuse(NAME))?;
-    let names = p.relation(division.message).columns.iter().map(|column| Tokens::name(&column.name).0);
-    let guard = division.condition(names, true).map_or(String::new(), |guard| spaced(&guard.tokens.0));
+    let names =
+        p.relation(division.message).columns.iter().map(|column| Tokens::name(&column.name).stream().clone());
+    let guard = division.condition(names, true).map_or(String::new(), |guard| spaced(guard.tokens.stream()));
     let evidence = Evidence {
         item: Item { rewrite: NAME, name: "guard" },
         because: format!("every reader of `{}` tests `{guard}` or its opposite", step.message),
@@ -153,7 +154,7 @@ fn side(readers: &[(RuleId, Guards)], guard: &Comparison) -> Option<BTreeSet<Rul
     let is_total = rust::fails(&e).is_none() && !rust::may_stop(&e);
     let (with, without): (Vec<_>, Vec<_>) = readers.iter().partition(|(_, guards)| guards.implies(guard));
     let divides = !without.is_empty() && without.iter().all(|(_, guards)| guards.contradicts(guard));
-    (divides && is_total && expr::free(&syn::parse2(e.tokens.0).ok()?).iter().all(is_known))
+    (divides && is_total && expr::free(e.tokens.expr()?).iter().all(is_known))
         .then(|| with.iter().map(|(id, _)| *id).collect())
 }
 
@@ -260,14 +261,15 @@ impl Division {
 
     /// The guard and its negation, over the arguments of a sending rule.
     fn at_sender(&self, p: &Protocol, sender: &Effects<'_>, args: &[Expr]) -> Result<[Expr; 2], Violation> {
-        let value = |(e, column): (&Expr, &Column)| match syn::parse2(e.tokens.0.clone()) {
-            _ if e.var.is_some() || e.tokens == Tokens::name("me") => Some(e.tokens.0.clone()),
-            Ok(literal @ syn::Expr::Lit(_)) => with_type(p, &literal, &column.ty),
+        let value = |(e, column): (&Expr, &Column)| match e.tokens.expr() {
+            _ if e.var.is_some() || e.tokens == Tokens::name("me") => Some(e.tokens.stream().clone()),
+            Some(literal @ syn::Expr::Lit(_)) => with_type(p, &literal, &column.ty),
             _ => None,
         };
         // A column whose value cannot be substituted keeps its placeholder.
         let values = Vec::from_iter(args.iter().zip(&p.relation(self.message).columns).map(value));
-        let values = || values.iter().map(|value| value.clone().unwrap_or(Tokens::name(COLUMN).0));
+        let values =
+            || values.iter().map(|value| value.clone().unwrap_or(Tokens::name(COLUMN).stream().clone()));
         let generates =
             sender.generates_value.is_some() || sender.numbers.is_some() || !sender.choice_types.is_empty();
         let has_placeholder =
@@ -307,8 +309,9 @@ pub(crate) fn rejoined(before: &Protocol, after: &Protocol, step: &SplitMessage)
     let width = relation.columns.len();
     let exprs = Vec::from_iter(variables.iter().map(|name| Expr::variable(name, place)));
     for (side, holds) in [(old, false), (new, true)] {
-        let guard =
-            Literal::If(division.condition(variables.iter().map(|name| Tokens::name(name).0), holds)?);
+        let guard = Literal::If(
+            division.condition(variables.iter().map(|name| Tokens::name(name).stream().clone()), holds)?,
+        );
         let guarded = |role, head, rel, width: usize| {
             let args = variables[..width]
                 .iter()

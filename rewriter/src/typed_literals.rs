@@ -8,7 +8,7 @@ use quote::{ToTokens, quote};
 /// Rewrites a column's expression so that it has the column's type in any context: `7` becomes `7u64`, and `"a"`
 /// becomes `String::from("a")`. Returns `None` if a literal in it cannot be given its type.
 pub(crate) fn with_type(p: &Protocol, value: &syn::Expr, ty: &Tokens) -> Option<TokenStream> {
-    typed(p, value, &syn::parse2(ty.0.clone()).ok()?, p.aliases.len())
+    typed(p, value, &syn::parse2(ty.stream().clone()).ok()?, p.aliases.len())
 }
 
 /// `aliases` bounds the expansion of type aliases, since an alias may have the same name as its target.
@@ -16,7 +16,7 @@ fn typed(p: &Protocol, value: &syn::Expr, ty: &syn::Type, aliases: usize) -> Opt
     use syn::Expr::{Binary, Lit, Paren, Tuple, Unary};
     let name = ty.to_token_stream().to_string();
     if let Some(alias) = p.aliases.iter().find(|alias| alias.name == name) {
-        return typed(p, value, &syn::parse2(alias.ty.0.clone()).ok()?, aliases.checked_sub(1)?);
+        return typed(p, value, &syn::parse2(alias.ty.stream().clone()).ok()?, aliases.checked_sub(1)?);
     }
     let part = |value: &syn::Expr, ty: &syn::Type| typed(p, value, ty, p.aliases.len());
     match (value, ty) {

@@ -27,7 +27,7 @@
 //! }
 //!
 //! # fn main() {
-//! assert_eq!(protocol().name(), "weather");
+//! assert_eq!(protocol().name, "weather");
 //! # }
 //! ```
 //!
@@ -200,8 +200,8 @@ pub fn equip_like(
 
 /// Returns the mismatches between a protocol's calls and its functions.
 pub(crate) fn check(protocol: &dyn Protocol) -> Vec<String> {
-    let calls = protocol.calls();
-    match protocol.functions() {
+    let calls = protocol.calls.clone();
+    match protocol.functions.as_deref() {
         Some(functions) => functions.check(&calls),
         None => Registry(Vec::new()).check(&calls),
     }
@@ -356,12 +356,13 @@ impl Calling {
         node: &str,
         wake: impl Fn() + Send + 'static,
     ) -> io::Result<Option<Calling>> {
-        let calls = protocol.calls();
+        let calls = protocol.calls.clone();
         if !calls.iter().any(|call| call.role == position.role) {
             return Ok(None);
         }
         let room = |call: &CallInfo| {
-            let bounds = protocol.functions().map_or(BOUNDS, |functions| functions.bounds(call.name));
+            let bounds =
+                protocol.functions.as_deref().map_or(BOUNDS, |functions| functions.bounds(call.name));
             (call.tag, (bounds, Semaphore::new(bounds.at_once)))
         };
         let room: BTreeMap<_, _> = calls.iter().map(room).collect();
@@ -521,7 +522,7 @@ impl Shared {
         let (begun, slept) = (Instant::now(), slow::slept());
         // Drop the future only after the result is queued, since dropping may panic too.
         let mut called = pin!(async {
-            let functions = self.protocol.functions();
+            let functions = self.protocol.functions.as_deref();
             let functions =
                 functions.ok_or_else(|| format!("the program has no function `{}`", call.name))?;
             functions.call(call.name, id, args).await

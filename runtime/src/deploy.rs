@@ -152,13 +152,13 @@ impl Deployment {
     /// `instances` has a number for each role, in the protocol's order. It may omit all the roles that are parts of
     /// other roles.
     pub fn local(protocol: &dyn Protocol, instances: &[u32]) -> Deployment {
-        let infos = protocol.role_infos();
+        let infos = protocol.role_infos;
         let wholes: Vec<usize> = (0..infos.len()).filter(|&i| infos[i].whole.is_none()).collect();
         let mut all = vec![0; infos.len()];
         if instances.len() == infos.len() {
             all.copy_from_slice(instances);
         } else {
-            let name = protocol.name();
+            let name = protocol.name;
             assert_eq!(wholes.len(), instances.len(), "one number per role of {name} that is no part");
             wholes.iter().zip(instances).for_each(|(&role, &n)| all[role] = n);
         }
@@ -176,10 +176,10 @@ impl Deployment {
             spare: 0,
         };
         Deployment {
-            name: protocol.name().to_string(),
-            protocol: protocol.name().to_string(),
+            name: protocol.name.to_string(),
+            protocol: protocol.name.to_string(),
             file: None,
-            roles: protocol.roles().iter().zip(&all).map(role).collect(),
+            roles: protocol.roles.iter().zip(&all).map(role).collect(),
             params: BTreeMap::new(),
             durability: Durability::Off,
             data_dir: PathBuf::from("data"),
@@ -304,7 +304,13 @@ impl Deployment {
             Some((param.name, hasher.finish() | 1))
         };
         let names = protocol.agreed_params;
-        protocol.params().into_iter().filter(|param| names.contains(&param.name)).filter_map(hashed).collect()
+        protocol
+            .params
+            .clone()
+            .into_iter()
+            .filter(|param| names.contains(&param.name))
+            .filter_map(hashed)
+            .collect()
     }
 
     /// The layout that nodes see.
@@ -358,14 +364,14 @@ impl Deployment {
         problems.extend(
             self.roles.iter().flat_map(|role| &role.addresses).find_map(|&address| self.exposes(address)),
         );
-        if protocol.is_sharded() && self.durability == Durability::Speculative {
+        if protocol.is_sharded && self.durability == Durability::Speculative {
             problems.push(
                 "a sharded protocol cannot use speculative durability, which makes all nodes depend on each other\n  \
                  help: write `durability = \"group-commit\"`"
                     .into(),
             );
         }
-        for (role, info) in self.roles.iter().zip(protocol.role_infos()) {
+        for (role, info) in self.roles.iter().zip(protocol.role_infos) {
             let name = &role.name;
             if role.durability.is_some() && self.durability != Durability::Speculative {
                 problems.push(format!(

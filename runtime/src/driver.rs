@@ -313,8 +313,12 @@ impl Driver {
             abort: AtomicBool::new(false),
             ready: AtomicBool::new(false),
         };
-        let tables =
-            setting.protocol.tables().into_iter().filter(|t| t.role == setting.position.role && !t.ghost);
+        let tables = setting
+            .protocol
+            .tables
+            .clone()
+            .into_iter()
+            .filter(|t| t.role == setting.position.role && !t.ghost);
         let tables = tables.map(|t| {
             let columns = t.columns.into_iter().map(|(_, schema)| schema).collect();
             (t.name.to_string(), Schema::Tuple(columns))
@@ -355,11 +359,11 @@ impl Driver {
             base_ms: base.as_millis() as u64,
             name,
             index,
-            version: format!("{:016x}", setting.protocol.fingerprint()),
+            version: format!("{:016x}", setting.protocol.fingerprint),
             incarnation,
             peers,
             shares_process: setting.shares_process,
-            role: setting.protocol.roles()[usize::from(setting.position.role)],
+            role: setting.protocol.roles[usize::from(setting.position.role)],
             tables: tables.collect(),
         })
     }

@@ -214,7 +214,7 @@ impl Cluster {
 
     /// The nodes that share a node's fate, itself included.
     pub fn fate_of(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node)
+        fate_of(&self.protocol.role_infos, &self.deployment.layout(), node)
     }
 
     /// Restarts a node that has exited, with all nodes that share its fate. Those still running are killed first, and
@@ -233,7 +233,7 @@ impl Cluster {
 
     /// Makes nodes that start from now on run another version of the program, compatible with the current one.
     pub fn upgrade(&mut self, protocol: Arc<dyn Protocol>, options: LaunchOptions) {
-        self.deployment.compatible.push(self.protocol.fingerprint());
+        self.deployment.compatible.push(self.protocol.fingerprint);
         (self.protocol, self.options) = (protocol, options);
     }
 

@@ -67,9 +67,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The request takes a list of addresses for each such role, and whether to add or remove them.
 pub fn membership(protocol: &dyn Protocol, role: u16) -> Option<RequestInfo> {
     let list =
-        Schema::List(Box::new(Schema::Addr(protocol.role_infos()[usize::from(role)].whole.unwrap_or(role))));
+        Schema::List(Box::new(Schema::Addr(protocol.role_infos[usize::from(role)].whole.unwrap_or(role))));
     let counts = |request: &RequestInfo| request.args.iter().any(|(_, schema)| *schema == list);
-    protocol.requests().into_iter().find(|request| request.name == "membership").filter(counts)
+    protocol.requests.clone().into_iter().find(|request| request.name == "membership").filter(counts)
 }
 
 /// A deployment's membership and health, as reported by the nodes that are reachable.
@@ -451,7 +451,7 @@ impl<'a> Survey<'a> {
     /// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other
     /// parts.
     pub fn instance(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        let (layout, roles) = (self.deployment.layout(), self.protocol.role_infos());
+        let (layout, roles) = (self.deployment.layout(), self.protocol.role_infos);
         let whole = |role: u16| roles[usize::from(role)].whole.unwrap_or(role);
         let instance = |node| layout.position(node).map(|position| (whole(position.role), position.instance));
         (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()

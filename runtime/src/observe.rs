@@ -62,7 +62,7 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     pub fn new(protocol: &dyn Protocol, position: NodePosition, observer: Box<dyn Observer>) -> Subscription {
-        let of_role = protocol.events().into_iter().filter(|event| event.role == position.role);
+        let of_role = protocol.events.clone().into_iter().filter(|event| event.role == position.role);
         let events = of_role.map(|event| {
             let columns = event.columns.into_iter().map(|(_, schema)| schema).collect();
             (u64::from(event.tag), (event.name, Schema::Tuple(columns)))
@@ -100,7 +100,7 @@ impl EventFile {
     pub fn open(path: &Path, protocol: &dyn Protocol) -> io::Result<EventFile> {
         let file = Arc::new(open_lines(path).map_err(unwritten(path))?);
         sync_directories(path).map_err(unwritten(path))?;
-        Ok(EventFile { path: path.to_owned(), file, roles: protocol.roles().to_vec(), lines: String::new() })
+        Ok(EventFile { path: path.to_owned(), file, roles: protocol.roles.to_vec(), lines: String::new() })
     }
 
     /// The file to fsync before the node forgets rows. `None` for a pipe, which cannot be fsynced.

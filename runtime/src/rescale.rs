@@ -87,8 +87,7 @@ pub fn rescale_roles(
     let mut after = before.clone();
     for &(role, partitions) in roles {
         let number = partitioned_role(protocol, role, partitions)?;
-        let changed =
-            after.roles.iter_mut().enumerate().filter(|(i, _)| *i == number || protocol.is_sharded());
+        let changed = after.roles.iter_mut().enumerate().filter(|(i, _)| *i == number || protocol.is_sharded);
         changed.for_each(|(_, role)| role.partitions = partitions);
     }
     if let Some(problem) = crate::deploy::too_many_nodes(&after.roles) {
@@ -100,7 +99,7 @@ pub fn rescale_roles(
 
     let host = Host::local(protocol, &after, &after.data_dir, None);
     let mut rescaling =
-        Rescaling::new(protocol, &after, protocol.name(), vec![host]).keep_foreign_rows(keeps_foreign_rows);
+        Rescaling::new(protocol, &after, protocol.name, vec![host]).keep_foreign_rows(keeps_foreign_rows);
     rescaling.reroute(roles.iter().map(|(role, _)| role.to_string()).collect());
     let converted = rescaling.run(&Stopped, &|| Ok(()))?.unwrap_or_default();
     let rescaled = |&(role, partitions): &(&str, u32)| {
@@ -125,10 +124,10 @@ pub fn rescale_roles(
 
 /// The index of a role that may have this number of partitions.
 fn partitioned_role(protocol: &dyn Protocol, role: &str, partitions: u32) -> Result<usize> {
-    let Some(number) = protocol.roles().iter().position(|known| *known == role) else {
+    let Some(number) = protocol.roles.iter().position(|known| *known == role) else {
         return refused(format!("there is no role `{role}`"));
     };
-    if !protocol.role_infos()[number].partitioned {
+    if !protocol.role_infos[number].partitioned {
         return refused(format!(
             "`{role}` is not partitioned in this protocol\n  help: `anabranch explain` says by which key it can be, and `rewrite` does it"
         ));

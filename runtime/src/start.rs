@@ -247,7 +247,7 @@ pub(crate) fn driver(
         node.without_log();
     }
     node.begin();
-    protocol.functions().inspect(|functions| functions.recovered(&*node));
+    protocol.functions.as_deref().inspect(|functions| functions.recovered(&*node));
     let observer = match (observer, &deployment.events_dir) {
         (None, Some(node_dir)) => Some(event_file(protocol.as_ref(), node_dir, &name, opened.as_mut())?),
         (observer, _) => observer,

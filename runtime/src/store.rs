@@ -33,7 +33,7 @@ pub(crate) const VERSION: &str = "version";
 
 /// The contents of [`VERSION`].
 pub(crate) fn version(protocol: &dyn Protocol) -> String {
-    format!("{:016x}", protocol.fingerprint())
+    format!("{:016x}", protocol.fingerprint)
 }
 
 /// File in a speculating node's data directory: all node names, in the order in which its records number them.

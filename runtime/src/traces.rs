@@ -35,8 +35,8 @@ impl Traces {
         let (lines, waiting) = sync_channel(LINES);
         let path = dir.join(format!("{node}.jsonl"));
         std::thread::Builder::new().name("traces".into()).spawn(move || write(&path, &waiting))?;
-        let messages = protocol.messages().into_iter().map(|m| (m.tag, m.name));
-        let names = messages.chain(protocol.requests().into_iter().map(|r| (r.tag, r.name))).collect();
+        let messages = protocol.messages.clone().into_iter().map(|m| (m.tag, m.name));
+        let names = messages.chain(protocol.requests.clone().into_iter().map(|r| (r.tag, r.name))).collect();
         let (deployment, node) = (deployment.to_string(), node.to_string());
         Ok(Traces { lines, protocol: protocol.clone(), deployment, node, names })
     }
@@ -58,7 +58,8 @@ impl Traces {
         let name = if count > 1 { format!("{name} and {} more", count - 1) } else { name.to_string() };
         let text = |key: &str, value: &str| json!({ "key": key, "value": { "stringValue": value } });
         let nanos = |time: Duration| time.as_nanos().to_string();
-        let places = span.rules.iter().filter_map(|&rule| self.protocol.rule_place(rule));
+        let places =
+            span.rules.iter().filter_map(|&rule| self.protocol.rule_places.get(rule as usize).copied());
         let rules: Vec<Value> = places.map(|place| json!({ "stringValue": place })).collect();
         let mut fields = json!({
             "traceId": format!("{:032x}", span.cause.trace),

@@ -128,7 +128,7 @@ fn cost(counter: Counter, request: &str, args: &[u8]) -> (u64, u64) {
     let layout = Arc::new(Layout::of(&[4]));
     let position = layout.position(NodeIndex(0)).unwrap();
     let mut node: Box<dyn Node> = protocol.node(Setup::first(layout, position));
-    let tag = protocol.requests().iter().find(|r| r.name == request).unwrap().tag;
+    let tag = protocol.requests.iter().find(|r| r.name == request).unwrap().tag;
     let mut out = Outbox::default();
     let mut batch = |first: u64| {
         // In descending order, which has no fast path.

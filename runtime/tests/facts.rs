@@ -95,5 +95,5 @@ fn a_table_with_a_column_era_is_no_outbox() {
 
 #[test]
 fn comments_do_not_change_the_fingerprint() {
-    assert_eq!(plain::notes::protocol().fingerprint(), commented::notes::protocol().fingerprint());
+    assert_eq!(plain::notes::protocol().fingerprint, commented::notes::protocol().fingerprint);
 }

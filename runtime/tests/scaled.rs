@@ -160,7 +160,7 @@ fn rows_come_in_portions() {
         let mut args = Vec::new();
         x.encode(&mut args);
         let req = Req { session: 1, number: x };
-        node.request(protocol.requests()[0].tag, req, &mut Reader::new(&args)).expect("a request");
+        node.request(protocol.requests[0].tag, req, &mut Reader::new(&args)).expect("a request");
     }
     let mut out = Outbox::default();
     out.batches.resize_with(1, Default::default);
@@ -423,14 +423,14 @@ fn tables_without_routing_are_not_guessed_about() {
 
 #[test]
 fn fingerprints_know_how_a_protocol_is_scaled() {
-    let text = works::protocol().text();
+    let text = works::protocol().text;
     for expected in ["role counter of leader, partitioned;", "to counter routed to all;", "routed by work;"] {
         assert!(
             text.contains(expected),
             "{expected} is part of the text that the fingerprint hashes:\n{text}"
         );
     }
-    let infos = works::protocol().role_infos();
+    let infos = works::protocol().role_infos;
     assert_eq!(
         infos.iter().map(|r| (r.whole, r.partitioned)).collect::<Vec<_>>(),
         [(None, false), (Some(0), true), (None, true)]

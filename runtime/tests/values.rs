@@ -95,7 +95,7 @@ impl World {
         }
     }
     fn ask(&mut self, name: &str, args: &[u8]) -> Done {
-        let requests = self.protocol.requests();
+        let requests = self.protocol.requests.clone();
         let tag = requests.iter().find(|r| r.name == name).expect("a request").tag;
         self.asked += 1;
         let req = Req { session: 7, number: self.asked };
@@ -438,7 +438,7 @@ anabranch::protocol! {
 fn upgraded(asked: &[&str]) -> Result<World, RebuildError> {
     let (mut world, mut record) = (World::of(earlier::protocol(), &[]), Vec::new());
     for (number, name) in (1..).zip(asked) {
-        let tag = world.protocol.requests().iter().find(|r| r.name == *name).expect("a request").tag;
+        let tag = world.protocol.requests.iter().find(|r| r.name == *name).expect("a request").tag;
         let (req, mut out) = (Req { session: 7, number }, Outbox::default());
         world.node.request(tag, req, &mut Reader::new(&numbers(&[5]))).expect("a number");
         world.node.tick(&TickArgs { now_ms: 0, seed: 0 }, &mut out).expect("no broken rule");

@@ -42,7 +42,8 @@ pub(super) fn of(
 
 /// A warning if the protocol has durable state, which the deployment does not store.
 pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
-    let first = protocol.logged().into_iter().next().filter(|_| deployment.durability == Durability::Off)?;
+    let first =
+        protocol.logged.clone().into_iter().next().filter(|_| deployment.durability == Durability::Off)?;
     Some(format!(
         "`durability` is off, so `{}` and all other durable state is lost when a node exits\n  \
          help: remove `durability = \"off\"` from the deployment file",
@@ -52,7 +53,7 @@ pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deploymen
 
 fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[Instance]) -> Option<String> {
     let (layout, first) = (deployment.layout(), &role[0]);
-    let group = fate_groups(&protocol.role_infos(), &layout)
+    let group = fate_groups(&protocol.role_infos, &layout)
         .into_iter()
         .find(|group| first.nodes.contains(&group[0]))?;
     let is_durable = group
@@ -61,8 +62,8 @@ fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[
         .any(|position| has_disk(protocol, deployment, position).is_ok());
     // Several instances may also be shards, which cannot restore each other.
     let recovers = |part: u16| protocol.whole(part) == first.role && protocol.role(part).reads_replaced;
-    let is_replicated = role.len() > 1
-        && (protocol.role(first.role).votes || (0..protocol.roles.len() as u16).any(recovers));
+    let is_replicated =
+        role.len() > 1 && (protocol.role(first.role).votes || (0..protocol.roles.len() as u16).any(recovers));
     let loss = match replaced_together(protocol, deployment, group[0]).len() {
         1 => "the state of its partition",
         _ => "the state of all of them",

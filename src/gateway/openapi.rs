@@ -24,15 +24,15 @@ const ERRORS: [(StatusCode, &str); 9] = [
 ];
 
 pub(super) fn describe(protocol: &dyn Protocol) -> Value {
-    let mut schemas = Schemas { roles: protocol.roles(), named: Map::new() };
+    let mut schemas = Schemas { roles: protocol.roles, named: Map::new() };
     let outcomes = [StatusCode::BAD_REQUEST, NOT_SENT, UNKNOWN].map(outcome::name);
     let error = schemas.name("GatewayError", error(json!({ "type": "string", "enum": outcomes })));
     let path =
         |info: &RequestInfo| (format!("/{}", info.name), json!({ "post": schemas.operation(info, &error) }));
-    let paths = Map::from_iter(protocol.requests().iter().map(path));
+    let paths = Map::from_iter(protocol.requests.iter().map(path));
     json!({
         "openapi": "3.1.0",
-        "info": { "title": protocol.name(), "version": format!("{:016x}", protocol.fingerprint()) },
+        "info": { "title": protocol.name, "version": format!("{:016x}", protocol.fingerprint) },
         "paths": paths,
         "components": {
             "schemas": schemas.named,

@@ -131,7 +131,7 @@ pub(super) fn write_deployment_file(
         false => Some(Installation::name_from(&group.name)),
     };
     installation.into_iter().for_each(|name| new.set(&["installation"], name));
-    for (role, info) in group.roles.iter().zip(protocol.role_infos()) {
+    for (role, info) in group.roles.iter().zip(protocol.role_infos) {
         if info.whole.is_none() {
             new.set(&["roles", &role.name, "instances"], i64::from(role.instances));
             new.set(&["roles", &role.name, "spare"], i64::from(role.spare));
@@ -139,7 +139,7 @@ pub(super) fn write_deployment_file(
         new.set_addresses(&role.name, &role.addresses);
     }
     for (name, value) in &group.params {
-        let is_duration = protocol.params().iter().any(|param| param.name == name && param.ty == "Duration");
+        let is_duration = protocol.params.iter().any(|param| param.name == name && param.ty == "Duration");
         let text = format!("{value:?}{}", if is_duration { "ms" } else { "" });
         // Durations and integers that are too large for TOML are written as strings.
         new.set(&["params", name], text.parse().unwrap_or_else(|_| toml_edit::Value::from(&text)));

@@ -32,7 +32,7 @@ impl<'a> Members<'a> {
     pub fn reconcile(&mut self, all: &mut Vec<(Supervised, Report)>) -> Result<()> {
         let protocol = anabranch_kv::protocol(self.args.scaled);
         for (number, group) in self.groups.iter_mut().enumerate() {
-            let (layout, infos) = (group.layout(), protocol.role_infos());
+            let (layout, infos) = (group.layout(), protocol.role_infos);
             let read = group.directory()?;
             let known = self.known[number].get_or_insert_with(|| read.clone());
             known.merge(&read);

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 /// The name of `protocol` if it belongs to the library. Empty for a user's protocol, which may have the same name.
 fn in_library(protocol: &dyn Protocol) -> &str {
-    let home = protocol.module().strip_prefix("anabranch_").and_then(|path| path.split("::").next());
-    if home.is_some_and(|home| protocol.name().starts_with(home)) { protocol.name() } else { "" }
+    let home = protocol.module.strip_prefix("anabranch_").and_then(|path| path.split("::").next());
+    if home.is_some_and(|home| protocol.name.starts_with(home)) { protocol.name } else { "" }
 }
 
 /// The checks of client histories that the library's protocols get in addition to their own properties.
@@ -38,7 +38,7 @@ pub fn usual_workload(
 ) -> Workload {
     match in_library(protocol) {
         "multi_paxos" | "multi_paxos_scaled" | "multi_paxos_sharded" | "primary_backup" => {
-            let reads = protocol.requests().iter().any(|request| request.name == "read");
+            let reads = protocol.requests.iter().any(|request| request.name == "read");
             Workload::of(protocol, layout, if reads { kv::commands_and_reads() } else { kv::commands() })
         }
         "craq" => Workload::of(protocol, layout, kv::puts_and_gets()),

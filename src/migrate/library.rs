@@ -127,13 +127,13 @@ pub fn relations(
 ) -> Result<Option<Vec<Relation>>> {
     let released = RELEASED.iter().find(|released| {
         released.fingerprint == owner.fingerprint
-            && (released.successor)().fingerprint() == protocol.fingerprint()
+            && (released.successor)().fingerprint() == protocol.fingerprint
     });
     let Some(released) = released else { return Ok(None) };
-    if protocol.name().starts_with("multi_paxos") {
+    if protocol.name.starts_with("multi_paxos") {
         check_members(deployment)?;
     }
-    let role = protocol.roles()[usize::from(owner.position.role)];
+    let role = protocol.roles[usize::from(owner.position.role)];
     let mut relations = Vec::new();
     for &(_, name, tag) in released.relations.iter().filter(|(of, ..)| *of == role) {
         let current = || {

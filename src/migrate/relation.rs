@@ -63,7 +63,8 @@ pub struct Relation {
 
 /// The fingerprint that format 2 stored for a program with this text and these types.
 pub fn format2_fingerprint(protocol: &dyn Protocol) -> u64 {
-    let requests = protocol.requests.iter().map(|r| format!("{} {:?} {:?} {:?}", r.name, r.args, r.reply, r.error));
+    let requests =
+        protocol.requests.iter().map(|r| format!("{} {:?} {:?} {:?}", r.name, r.args, r.reply, r.error));
     let messages = protocol.messages.iter().map(|m| format!("{} {:?}", m.name, m.columns));
     let params = protocol.params.iter().map(|p| format!("{} {:?}", p.name, p.schema));
     let tables = protocol.tables.iter().map(|t| format!("{} {:?}", t.name, t.columns));
@@ -77,8 +78,14 @@ impl Relation {
     /// The durable relations of a role in declaration order, assuming that their declarations are unchanged.
     pub fn all(protocol: &dyn Protocol, role: u16) -> Vec<Relation> {
         let uses_sessions = |machine: &str| {
-            protocol.machines.iter().any(|info| info.role == role && info.name == machine && info.has_sessions)
-                && protocol.logged.iter().any(|info| info.name == machine && is_session_command(&info.columns[1].1))
+            protocol
+                .machines
+                .iter()
+                .any(|info| info.role == role && info.name == machine && info.has_sessions)
+                && protocol
+                    .logged
+                    .iter()
+                    .any(|info| info.name == machine && is_session_command(&info.columns[1].1))
         };
         let mut relations = Vec::new();
         for info in protocol.logged.iter().filter(|info| info.role == role) {
@@ -193,7 +200,7 @@ pub fn check_session_command(command: Value) -> Result<Value> {
 /// uses `Sessions` in order to return them to clients.
 fn reply_schemas(protocol: &dyn Protocol) -> Vec<Schema> {
     let mut schemas = Vec::new();
-    for request in protocol.requests() {
+    for request in protocol.requests.clone() {
         let columns: Vec<Schema> = request.reply.into_iter().map(|(_, schema)| schema).collect();
         schemas.extend(columns.iter().cloned());
         schemas.push(Schema::Tuple(columns));

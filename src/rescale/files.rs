@@ -58,7 +58,7 @@ impl Change {
         let name = old.name();
         let mut keys = vec![("installation", key("installation").map(String::from))];
         if key("installation").is_none()
-            && from != protocol.name()
+            && from != protocol.name
             && target.is_some_and(|target| target != Target::Ssh)
         {
             keys[0].1 = Some(from.replace('_', "-").to_lowercase());

@@ -45,9 +45,9 @@ fn edited(
     let is_valid = |&(role, n): &(&str, u32)| {
         n > 0
             && protocol
-                .roles()
+                .roles
                 .iter()
-                .zip(protocol.role_infos())
+                .zip(protocol.role_infos)
                 .any(|(name, info)| *name == role && info.partitioned)
     };
     let mut roles = roles.to_vec();
@@ -55,7 +55,7 @@ fn edited(
         return Ok(None);
     }
     if let Some(&(_, shards)) = roles.last().filter(|_| protocol.is_sharded()) {
-        roles = protocol.roles().iter().map(|role| (*role, shards)).collect();
+        roles = protocol.roles.iter().map(|role| (*role, shards)).collect();
     }
     let lacking = |deployment: &Deployment| {
         roles

@@ -177,7 +177,8 @@ pub fn text(file: &DeploymentFile, scaled: &Protocol) -> String {
     let required =
         scaled.params.iter().filter(|param| param.default.is_none() && file.get(&["params"]).is_none());
     let comments = String::from_iter(
-        required.map(|param| format!("# {} = ...    ({}; it has no default)\n", param.name, param.ty.0)),
+        required
+            .map(|param| format!("# {} = ...    ({}; it has no default)\n", param.name, param.ty.stream())),
     );
     if comments.is_empty() { file.to_string() } else { format!("{file}\n[params]\n{comments}") }
 }

@@ -67,8 +67,9 @@ impl Key<'_> {
         let vars = names.columns(&found.columns);
         let (first, rest): (Vec<_>, Vec<_>) =
             found.columns.iter().zip(&vars).partition(|(c, _)| columns.contains(&c.name));
-        let typed =
-            |all: &[(&Column, &String)]| Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.0)));
+        let typed = |all: &[(&Column, &String)]| {
+            Vec::from_iter(all.iter().map(|(c, v)| format!("{v}: {}", c.ty.stream())))
+        };
         let mut row = Vec::from_iter(first.iter().chain(&rest).map(|(_, v)| v.as_str()));
         let (first, mut values) = (typed(&first).join(", "), typed(&rest));
         let mut body = format!("{relation}({})", vars.join(", "));
@@ -87,7 +88,8 @@ impl Key<'_> {
         let with = |more: &str| parse(&format!("{text} {more}"));
         let mut search = |p: Protocol, options: Options, hint: &str| {
             let checked = of_sources(&p, &p, items, &options)?;
-            let why = checked.halt_errors.union(&checked.derived_halt_errors).find(|why| why.contains(&table));
+            let why =
+                checked.halt_errors.union(&checked.derived_halt_errors).find(|why| why.contains(&table));
             had_rows |= why.is_some() || !checked.unfired_rules.iter().any(|rule| rule.starts_with(&table));
             let params = checked.params_text().map_or(String::new(), |text| format!(" (runs had {text})"));
             anyhow::Ok(

@@ -68,9 +68,12 @@ impl Original {
     /// The type of a state machine that takes the requests' commands, if the source shows that it has no `Machine::key`.
     pub fn machine_without_key(&self) -> Option<String> {
         let keys = anabranch_rewriter::shard::candidates(&self.base);
-        let takers =
-            self.base.machines.iter().filter(|machine| keys.contains(&ShardKey::Machine(machine.name.clone())));
-        let written = takers.map(|machine| machine.implementation.0.to_string());
+        let takers = self
+            .base
+            .machines
+            .iter()
+            .filter(|machine| keys.contains(&ShardKey::Machine(machine.name.clone())));
+        let written = takers.map(|machine| machine.implementation.stream().to_string());
         let mut types =
             written.filter_map(|text| Some(text.trim_end_matches(['>', ' ']).rsplit(' ').next()?.to_owned()));
         types.find(|ty| self.items.has_method(ty, "key") == Some(false))
@@ -120,8 +123,7 @@ impl Original {
         routings_have_types(&self.base, &derivation.protocol, &self.items)?;
         import_from_base(&self.file, &self.text, &self.base, &self.items, &mut derivation.protocol);
         check_sizes(plan, &derivation)?;
-        let by_command =
-            |step: &plan::Step| step.rewrite.shards_by_command();
+        let by_command = |step: &plan::Step| step.rewrite.shards_by_command();
         if let Some(machine) = self.machine_without_key().filter(|_| plan.steps.iter().any(by_command)) {
             let message = format!(
                 "`{machine}` gives its commands no key, so no shard would take them\n  help: implement `Machine::key` for it"
@@ -183,7 +185,7 @@ fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Re
         |r: &&Relation| !base.relations.iter().any(|old| old.name == r.name && old.routing.is_some());
     for relation in derived.relations.iter().filter(is_new) {
         let Some(Routing::By(e)) = &relation.routing else { continue };
-        let text = format!(" {}", e.tokens.0).replace('(', "( ").replace(". ", ".");
+        let text = format!(" {}", e.tokens.stream()).replace('(', "( ").replace(". ", ".");
         if let Some(function) = items.generic.iter().find(|name| text.contains(&format!(" {name} ("))) {
             let message = format!(
                 "`{}` would be routed by the generic function `{function}`, whose type may be inferred differently there than in the rules\n  help: write the type in the rules: `{function}::<u64>(..)`",

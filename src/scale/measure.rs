@@ -11,12 +11,12 @@ use crate::rewrite::{Original, deployment};
 use anabranch::deploy::DeploymentFile;
 use anabranch_lang::ir::RoleId;
 use anabranch_lang::ir::TableSource;
+use anabranch_measure::worker::{Availability, Compared, Experiment, Job, Outages, Profiled, WorkerMessage};
 use anabranch_measure::{Gains, WorkloadFile};
 use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use anabranch_rewriter::routing::is_input;
-use anabranch_measure::worker::{Availability, Compared, Job, Experiment, Outages, Profiled, WorkerMessage};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -46,7 +46,10 @@ impl Bench<'_> {
     /// A worker without probes reports no figures for rules.
     pub fn profile_with(&self, worker: &Worker) -> Result<Profiled> {
         let job = |directory| Job::Profile(self.measuring(vec![self.unchanged()], directory));
-        worker.run(job, |output| if let WorkerMessage::Profiled(profiled) = output { Some(profiled) } else { None })
+        worker.run(
+            job,
+            |output| if let WorkerMessage::Profiled(profiled) = output { Some(profiled) } else { None },
+        )
     }
 
     /// A checksum of what a profile depends on, apart from the rules and the Rust code.
@@ -83,8 +86,9 @@ impl Bench<'_> {
                 crashes,
                 tables,
             };
-            worker
-                .run(job, |output| if let WorkerMessage::Compared(compared) = output { Some(compared) } else { None })
+            worker.run(job, |output| {
+                if let WorkerMessage::Compared(compared) = output { Some(compared) } else { None }
+            })
         };
         match compare(worker) {
             Err(error) if error.is::<Aborted>() => {

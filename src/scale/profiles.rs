@@ -6,11 +6,7 @@ use super::package::Package;
 use toml::{Table, Value};
 
 /// Optimisation levels for the packages that only a worker links, unless the user's profile names them.
-const TOOLS: [(&str, i64); 3] = [
-    ("anabranch-lang", 0),
-    ("anabranch-verifier", 0),
-    ("anabranch-measure", 1),
-];
+const TOOLS: [(&str, i64); 3] = [("anabranch-lang", 0), ("anabranch-verifier", 0), ("anabranch-measure", 1)];
 
 /// The profile in which workers and the result are built.
 const RELEASE: &str = "release";

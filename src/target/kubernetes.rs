@@ -90,13 +90,13 @@ pub(super) fn object(site: &Site<'_>, words: &str) -> String {
 }
 
 fn role_object(site: &Site<'_>, role: u16) -> String {
-    object(site, site.protocol.roles()[usize::from(role)])
+    object(site, site.protocol.roles[usize::from(role)])
 }
 
 /// All sets, in the order of their nodes.
 fn sets(site: &Site<'_>) -> Result<Vec<Set>> {
     let mut sets = Vec::new();
-    for ((number, role), info) in (0..).zip(&site.deployment.roles).zip(site.protocol.role_infos()) {
+    for ((number, role), info) in (0..).zip(&site.deployment.roles).zip(site.protocol.role_infos) {
         let whole = info.whole.unwrap_or(number);
         let rolls =
             role.spare == 0 && site.instances.iter().any(|one| one.role == whole && one.nodes.len() == 1);
@@ -181,7 +181,7 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
         site.nodes().into_iter().partition(|node| site.deployment.is_spare(*node));
     let values = [
         ("secrets", &*secrets),
-        ("roles", &site.protocol.roles().join("|").replace('_', "-").to_lowercase()),
+        ("roles", &site.protocol.roles.join("|").replace('_', "-").to_lowercase()),
         (
             "files",
             &Vec::from_iter(bundle.texts.iter().map(|(file, _)| format!("--from-file={file}"))).join(" "),

@@ -30,7 +30,7 @@ pub(super) fn stamp(site: &Site<'_>) -> String {
         .iter()
         .for_each(|(first, bits)| agreed.word(u64::from(first.to_bits()) << 8 | u64::from(*bits)));
     let words =
-        [agreed.finish(), protocol.fingerprint()].into_iter().chain(deployment.compatible.iter().copied());
+        [agreed.finish(), protocol.fingerprint].into_iter().chain(deployment.compatible.iter().copied());
     words.map(|word| format!("{word:016x}")).collect::<Vec<_>>().join(" ")
 }
 

@@ -106,7 +106,7 @@ pub(super) fn to_json(protocol: &dyn Protocol, report: &Report, saved: Option<&P
         })
     });
     json!({
-        "protocol": protocol.name(),
+        "protocol": protocol.name,
         "verdict": match () {
             () if report.failure.is_some() => "violated",
             () if !report.vacuous.is_empty() => "vacuous",

@@ -26,7 +26,7 @@ pub(super) fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rule
     }
     let params = params(args, &[protocol], BTreeMap::new())?;
     let mut layout = usual_layout(protocol, &instances(rules, args)?, &params);
-    let infos = protocol.role_infos();
+    let infos = protocol.role_infos;
     let partitions = partitions(rules, args)?;
     for (role, info) in infos.iter().enumerate() {
         if let Some(whole) = info.whole {
@@ -36,14 +36,14 @@ pub(super) fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rule
             let given = if protocol.is_sharded() {
                 partitions.values().max()
             } else {
-                partitions.get(protocol.roles()[role])
+                partitions.get(protocol.roles[role])
             };
             layout.roles[role].partitions = given.copied().unwrap_or(2);
         }
     }
     // A protocol may require that a role has exactly one partition.
     let problems = |layout: &Layout| protocol.check(layout, &params).len();
-    for role in (0..infos.len()).filter(|role| !partitions.contains_key(protocol.roles()[*role])) {
+    for role in (0..infos.len()).filter(|role| !partitions.contains_key(protocol.roles[*role])) {
         let mut one = layout.clone();
         one.roles[role].partitions = 1;
         if problems(&one) < problems(&layout) {
@@ -64,7 +64,7 @@ pub(super) fn params(
             protocols.iter().map(|protocol| parse_param(*protocol, given)).reduce(|one, other| one.or(other));
         all.extend(parsed.transpose().map_err(|e| usage(format!("--param: {e}")))?);
     }
-    let mut declared = protocols.iter().flat_map(|protocol| protocol.params());
+    let mut declared = protocols.iter().flat_map(|protocol| protocol.params.clone());
     match declared.find(|param| param.default.is_none() && !all.contains_key(param.name)) {
         Some(ParamInfo { name, ty, .. }) => Err(usage(format!(
             "the param `{name}: {ty}` has no default\n  help: set it with `--param {name}=VALUE`"
@@ -87,16 +87,15 @@ fn usual_layout(
     };
     let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| preferred(role.index())));
     let permitted = permitted.unwrap_or_default();
-    let size =
-        |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| preferred(role));
-    let layout = Layout::of(&(0..protocol.roles().len()).map(size).collect::<Vec<u32>>());
+    let size = |role: usize| permitted.get(protocol.roles[role]).copied().unwrap_or_else(|| preferred(role));
+    let layout = Layout::of(&(0..protocol.roles.len()).map(size).collect::<Vec<u32>>());
     // A `require` that calls functions cannot be solved, so try candidate layouts.
     let with_one = |role: usize| {
         let mut layout = layout.clone();
         layout.roles[role].instances = 1;
         layout
     };
-    let free = (0..protocol.roles().len()).filter(|role| !given.contains_key(protocol.roles()[*role]));
+    let free = (0..protocol.roles.len()).filter(|role| !given.contains_key(protocol.roles[*role]));
     let fits = |layout: &Layout| protocol.check(layout, params).is_empty();
     [layout.clone()].into_iter().chain(free.map(with_one)).find(fits).unwrap_or(layout)
 }
@@ -193,7 +192,7 @@ pub(super) fn set_default(rules: &mut Rules, given: &str) -> Result<bool> {
     // A string value needs no quotes.
     let (param, mut values) = (&rules.params[at], text.parse().into_iter().chain([text.into()]));
     let value = values.find_map(|value| source::constant(rules, param, &value));
-    let invalid = || usage(format!("--param: `{text}` cannot be read as `{}`", param.ty.0));
+    let invalid = || usage(format!("--param: `{text}` cannot be read as `{}`", param.ty.stream()));
     rules.params[at].default = Some(value.ok_or_else(invalid)?);
     Ok(true)
 }

@@ -177,7 +177,7 @@ impl<'a> Cluster<'a> {
         let load = if self.case.is_replicated { kv::load } else { commits::load };
         let clients = spawn(move || load(protocol, &deployment, &shared, seed));
         self.wait_served("it does not serve");
-        let groups = fate_groups(&protocol.role_infos(), &self.deployment.layout());
+        let groups = fate_groups(&protocol.role_infos, &self.deployment.layout());
         let (mut rng, mut recoveries) = (Rng::part(seed, 1000), Vec::new());
         for turn in 0..faults {
             let fault = option("--fault").unwrap_or(FAULTS[turn % FAULTS.len()].into());
@@ -251,13 +251,13 @@ impl Drop for Cluster<'_> {
 }
 
 fn deployment_file(case: &Case, subnet: &str, dir: &str) -> String {
-    let (name, durability) = (case.protocol.name(), option("--durability").unwrap_or("group-commit".into()));
+    let (name, durability) = (case.protocol.name, option("--durability").unwrap_or("group-commit".into()));
     let mut text = format!(
         "protocol = '{name}'\ndurability = '{durability}'\ntls = 'tls'\nevents_dir = '{dir}/events'\n"
     );
     let mut addresses = (1..).map(|host| format!("{subnet}.{host}:7000"));
     for (role, info) in
-        Deployment::local(case.protocol, case.instances).roles.iter().zip(case.protocol.role_infos())
+        Deployment::local(case.protocol, case.instances).roles.iter().zip(case.protocol.role_infos)
     {
         let partitions = if info.partitioned { number("--partitions", 2) as u32 } else { 1 };
         let own = Vec::from_iter(addresses.by_ref().take((role.instances * partitions) as usize));

@@ -350,7 +350,7 @@ fn nodes_on_log_storage_are_rescaled() {
     anabranch_log::disk::provide();
     let site = Site::new();
     let log =
-        anabranch_cli::library::protocols().into_iter().find(|protocol| protocol.name() == "log").unwrap();
+        anabranch_cli::library::protocols().into_iter().find(|protocol| protocol.name == "log").unwrap();
     let role = |name: &&str| format!("roles.{name}.instances = 1\n");
     fs::write(
         site.path("log.toml"),

@@ -51,7 +51,7 @@ pub fn rescaling(rows: u64) {
     hosts.run("one", "deploy one.toml --target ssh").unwrap();
     let options = LoadOptions { timeout: Duration::from_secs(120), ..LoadOptions::default() };
     let mut client = LoadClient::connect(store::protocol(), &hosts.load("one"), options).unwrap();
-    let (tag, mut next, mut done) = (store::protocol().requests()[0].tag, 0, Vec::new());
+    let (tag, mut next, mut done) = (store::protocol().requests[0].tag, 0, Vec::new());
     while next < rows || client.open() > 0 {
         while next < rows && client.open() < 4096 {
             let mut arguments = Vec::new();

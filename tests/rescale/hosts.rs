@@ -78,8 +78,8 @@ impl Hosts {
              gateway = {{ listen = '{GATEWAY}', token_file = 'token' }}\n{rest}\n"
         );
         let protocol = protocol(protocol_name).unwrap();
-        for (role, info) in protocol.roles().iter().zip(protocol.role_infos()) {
-            let whole = info.whole.map_or(*role, |whole| protocol.roles()[usize::from(whole)]);
+        for (role, info) in protocol.roles.iter().zip(protocol.role_infos) {
+            let whole = info.whole.map_or(*role, |whole| protocol.roles[usize::from(whole)]);
             let instances = roles.iter().find(|(name, _)| *name == whole).unwrap().1;
             let nodes = (0..instances)
                 .flat_map(|instance| (0..partitions).map(move |partition| (instance, partition)));

@@ -49,7 +49,7 @@ impl<'p> Estimate<'p> {
     pub fn named(self, name: &str) -> Option<u64> {
         let next = Estimate { depth: self.depth.checked_sub(1)?, ..self };
         if let Some(param) = self.protocol.params.iter().find(|param| param.name == name) {
-            let is_duration = param.ty.0.to_string().ends_with("Duration");
+            let is_duration = param.ty.stream().to_string().ends_with("Duration");
             return match self.params.get(name) {
                 Some(Value::Duration(d)) => Some(d.as_millis() as u64),
                 Some(Value::Int(ms)) => u64::try_from(*ms).ok().filter(|_| is_duration),
@@ -87,7 +87,7 @@ impl<'p> Estimate<'p> {
     }
 
     fn tokens(self, tokens: &Tokens) -> Option<u64> {
-        self.duration(&syn::parse2(tokens.0.clone()).ok()?)
+        self.duration(tokens.expr()?)
     }
 
     fn duration(self, e: &Expr) -> Option<u64> {
@@ -126,7 +126,7 @@ impl<'p> Estimate<'p> {
                 match (self.params.get(&param.name), &param.default) {
                     (Some(Value::Int(n)), _) => u64::try_from(*n).ok(),
                     (_, Some(Constant::Rust(default))) => {
-                        syn::parse2::<LitInt>(default.0.clone()).ok()?.base10_parse().ok()
+                        syn::parse2::<LitInt>(default.stream().clone()).ok()?.base10_parse().ok()
                     }
                     _ => None,
                 }

@@ -66,7 +66,7 @@ impl Case<'_> {
         if self.measure == "all" {
             return counted(&mut || self.serve(&mut cluster));
         }
-        let role = protocol.roles().iter().position(|role| *role == self.measure);
+        let role = protocol.roles.iter().position(|role| *role == self.measure);
         cluster.count_role(role.ok_or_else(|| anyhow!("there is no role `{}`", self.measure))? as u16);
         self.serve(&mut cluster)
     }

@@ -92,7 +92,7 @@ impl Cluster {
     /// `workload` is the text of a workload file.
     pub fn new(protocol: &dyn Protocol, workload: &str, durability: Durability) -> Result<Cluster> {
         let file = WorkloadFile::parse(workload)?;
-        let instances = protocol.roles().iter().map(|role| file.instances().get(*role).copied().unwrap_or(1));
+        let instances = protocol.roles.iter().map(|role| file.instances().get(*role).copied().unwrap_or(1));
         let (layout, now) = (Arc::new(Layout::of(&Vec::from_iter(instances))), Duration::ZERO);
         let names: Arc<[String]> = (0..layout.nodes()).map(|node| format!("node {node}")).collect();
         let mut members = Vec::new();

@@ -31,7 +31,7 @@ impl Wal {
     pub fn create(protocol: &dyn Protocol, role: u16, node: &str) -> Result<(Recovered, Wal)> {
         let identity = Identity {
             deployment: "budgets".into(),
-            protocol: protocol.name().into(),
+            protocol: protocol.name.into(),
             node: node.into(),
             catalog: Catalog::of(protocol, role).encode(),
         };

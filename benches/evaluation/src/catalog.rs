@@ -142,7 +142,7 @@ fn pairs() -> impl Iterator<Item = Pair> {
 /// The protocol that a node process runs.
 pub fn find(name: &str) -> Option<Arc<dyn Protocol>> {
     let mut all = pairs().flat_map(|pair| [pair.original, pair.scaled.protocol]).chain([chain::protocol()]);
-    let protocol = all.find(|protocol| protocol.name() == name)?;
+    let protocol = all.find(|protocol| protocol.name == name)?;
     Some(Arc::new(protocol))
 }
 

@@ -35,7 +35,7 @@ impl Pair {
             .deployment
             .roles
             .iter()
-            .zip(scaled.protocol.role_infos())
+            .zip(scaled.protocol.role_infos)
             .filter(|(_, info)| info.whole.is_none());
         let instances: Vec<u32> = kept.map(|(role, _)| role.instances).collect();
         Ok(Setup {
@@ -47,7 +47,7 @@ impl Pair {
 
     /// A scaled protocol with the partitions of its plan.
     pub fn planned(&self, label: &str, Scaled { protocol, file }: Scaled) -> Result<Setup> {
-        let roles = Deployment::parse(Path::new(protocol.name()), file, protocol)?.roles;
+        let roles = Deployment::parse(Path::new(protocol.name), file, protocol)?.roles;
         let instances: Vec<u32> = roles.iter().map(|role| role.instances).collect();
         let mut deployment = Deployment::local(protocol, &instances);
         deployment.roles = roles;

@@ -181,12 +181,13 @@ impl Deployed {
     pub(crate) fn refusal(&self, tag: u16, error: &[u8]) -> String {
         let schema = self
             .protocol
-            .requests()
+            .requests
+            .clone()
             .into_iter()
             .find(|request| request.tag == tag)
             .and_then(|request| request.error);
         let print = |schema: Schema| {
-            Some(schema.print(&schema.decode(&mut Reader::new(error)).ok()?, self.protocol.roles()))
+            Some(schema.print(&schema.decode(&mut Reader::new(error)).ok()?, self.protocol.roles))
         };
         schema.and_then(print).unwrap_or_default()
     }

@@ -148,7 +148,7 @@ impl Workload {
         mix: &[Share],
         shape: &Shape,
     ) -> Result<Workload, WorkloadError> {
-        let first = protocol.requests().first().ok_or(WorkloadError::NoRequests)?.name;
+        let first = protocol.requests.first().ok_or(WorkloadError::NoRequests)?.name;
         let default = [Share { request: first.to_owned(), weight: 1, fixed: Vec::new() }];
         let entry = |share: &Share| {
             let fixed =
@@ -192,7 +192,7 @@ fn prepare_all(
     count: usize,
     max_bytes: usize,
 ) -> Result<Vec<Prepared>, WorkloadError> {
-    let requests = protocol.requests();
+    let requests = protocol.requests.clone();
     let (mut parts, mut weights) = (Vec::new(), 0);
     for entry in entries {
         let Some(info) = requests.iter().find(|r| r.name == entry.request) else {
@@ -405,9 +405,9 @@ fn sources(
         ..Distribution::of(shape)
     });
     let source = |(i, (name, schema)): (usize, &(&str, Schema))| {
-        let is_shard = i + 1 == info.args.len() && protocol.per_shard_requests().contains(&info.tag);
+        let is_shard = i + 1 == info.args.len() && protocol.per_shard_requests.contains(&info.tag);
         let given = entry.arguments.iter().rfind(|(given, _)| given == name).map(|(_, argument)| argument);
-        let source = Source::of(given.or(is_shard.then_some(&any_shard)), schema, shape, protocol.roles());
+        let source = Source::of(given.or(is_shard.then_some(&any_shard)), schema, shape, protocol.roles);
         let sign = if matches!(given, Some(Argument::Constant(_))) { " =" } else { ":" };
         source.map_err(|error| WorkloadError::Argument(format!("{name}{sign}"), error))
     };

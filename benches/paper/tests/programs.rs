@@ -12,7 +12,7 @@ const REQUESTS: u64 = 20;
 /// Runs clients against a deployment with two partitions of each partitioned role.
 fn serve(protocol: &'static dyn Protocol, instances: &[u32], clients: impl AsyncFnOnce(&Deployment)) {
     let mut deployment = Deployment::local(protocol, instances);
-    for (role, info) in deployment.roles.iter_mut().zip(protocol.role_infos()) {
+    for (role, info) in deployment.roles.iter_mut().zip(protocol.role_infos) {
         role.partitions = if info.partitioned { 2 } else { 1 };
     }
     let cluster = LocalCluster::start(Arc::new(protocol), deployment).expect("the nodes start");

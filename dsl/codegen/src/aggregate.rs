@@ -21,12 +21,12 @@ impl Cx<'_> {
         let spec = self.aggregate(rel);
         let group = spec.group.iter().map(|(_, ty)| ty.clone());
         let results = spec.functions.iter().enumerate().map(|(j, f)| {
-            self.shared_list(rel, j).map(|ty| ir::Tokens(ty.clone())).or_else(|| chosen_ty(f).cloned())
+            self.shared_list(rel, j).map(|ty| ir::Tokens::new(ty.clone())).or_else(|| chosen_ty(f).cloned())
         });
         let variable = |ty: Option<ir::Tokens>| Variable {
             name: String::new(),
             place: ir::Place(proc_macro2::Span::call_site()),
-            ty: ty.filter(|ty| is_shared(&ty.0)),
+            ty: ty.filter(|ty| is_shared(ty.stream())),
             sure: false,
         };
         group.chain(results).map(variable).collect()

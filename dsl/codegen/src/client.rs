@@ -14,14 +14,14 @@ pub fn client(protocol: &Protocol) -> TokenStream {
         let docs = &r.docs;
         let doc = format!("`{}` of the protocol.", r.name);
         let args: Vec<_> = r.columns[1..].iter().map(|c| ident(&c.name)).collect();
-        let types: Vec<_> = r.columns[1..].iter().map(|c| &c.ty.0).collect();
-        let replies: Vec<_> = request.reply.iter().map(|c| &c.ty.0).collect();
+        let types: Vec<_> = r.columns[1..].iter().map(|c| c.ty.stream()).collect();
+        let replies: Vec<_> = request.reply.iter().map(|c| c.ty.stream()).collect();
         let (answer, decode) = match &replies[..] {
             [] => (quote!(()), quote!(())),
             [one] => (quote!(#one), quote!(<#one as __core::data::Data>::decode(__input)?)),
             many => (quote!((#(#many),*)), quote!((#(<#many as __core::data::Data>::decode(__input)?),*))),
         };
-        let error = request.error.as_ref().map_or_else(|| quote!(()), |t| t.0.clone());
+        let error = request.error.as_ref().map_or_else(|| quote!(()), |t| t.stream().clone());
         let route = match request.by {
             Some(column) => {
                 let by = &args[column - 1];

@@ -132,7 +132,7 @@ impl<'a> Cx<'a> {
     /// Whether a column's values are known to be `Copy`.
     pub fn is_copy(&self, column: &Column) -> bool {
         let Some(ty) = &column.ty else { return false };
-        let name = ty.0.to_string();
+        let name = ty.stream().to_string();
         ["Id", "Req", "bool", "char"].contains(&&*name)
             || is_integer(self.protocol, ty)
             || self.protocol.roles.iter().any(|r| r.name == name)
@@ -199,12 +199,12 @@ impl<'a> Cx<'a> {
         if family.is_some_and(|family| self.families.contains(&family)) {
             shared_ty(ty)
         } else {
-            ty.0.clone()
+            ty.stream().clone()
         }
     }
     /// The type of a column, if it is [shared](super::shared).
     pub fn shared_column(&self, rel: RelIx, column: usize) -> Option<&'a TokenStream> {
-        self.rel(rel).columns[column].ty.as_ref().map(|ty| &ty.0).filter(|ty| is_shared(ty))
+        self.rel(rel).columns[column].ty.as_ref().map(|ty| ty.stream()).filter(|ty| is_shared(ty))
     }
     /// Whether a column is [shared](super::shared).
     pub fn is_shared(&self, rel: RelIx, column: usize) -> bool {
@@ -213,7 +213,7 @@ impl<'a> Cx<'a> {
     /// Returns the type that lowering inferred, or reports an error if there is none.
     pub fn known(&self, ty: Option<&ir::Tokens>, what: &str) -> TokenStream {
         match ty {
-            Some(ty) => ty.0.clone(),
+            Some(ty) => ty.stream().clone(),
             None => {
                 let span = self.unknown_type_span(what);
                 let message = format!("the type of {what} cannot be told from any column");
@@ -284,7 +284,7 @@ pub fn slot(slot: Slot) -> Ident {
 
 /// The type of a variable, if it is certain enough to be annotated.
 pub fn annotated_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
-    vars.get(slot.index()).filter(|var| var.sure)?.ty.as_ref().map(|ty| &ty.0)
+    vars.get(slot.index()).filter(|var| var.sure)?.ty.as_ref().map(|ty| ty.stream())
 }
 
 /// The span at which errors about a slot are reported.
@@ -367,7 +367,7 @@ pub fn distinct(pattern: &ir::NestedPattern) -> (TokenStream, Vec<Ident>) {
         fn visit_expr_mut(&mut self, _: &mut syn::Expr) {}
     }
     let parsed =
-        syn::parse::Parser::parse2(syn::Pat::parse_multi_with_leading_vert, pattern.tokens.0.clone());
+        syn::parse::Parser::parse2(syn::Pat::parse_multi_with_leading_vert, pattern.tokens.stream().clone());
     let (mut parsed, mut rename) = (parsed.expect("it was read as a pattern"), Rename::default());
     rename.visit_pat_mut(&mut parsed);
     (quote!(#parsed), rename.names)
@@ -385,10 +385,10 @@ fn is_integer(protocol: &ir::Protocol, ty: &ir::Tokens) -> bool {
 
 /// The text of a type, or of the type that it is an alias of.
 pub fn resolved(protocol: &ir::Protocol, ty: &ir::Tokens) -> String {
-    let mut text = ty.0.to_string();
+    let mut text = ty.stream().to_string();
     for _ in &protocol.aliases {
         let Some(alias) = protocol.aliases.iter().find(|alias| alias.name == text) else { break };
-        text = alias.ty.0.to_string();
+        text = alias.ty.stream().to_string();
     }
     text
 }
@@ -397,7 +397,7 @@ pub fn resolved(protocol: &ir::Protocol, ty: &ir::Tokens) -> String {
 pub fn consists_of_scalars(protocol: &ir::Protocol, ty: &ir::Tokens, also: &[&str]) -> bool {
     const SCALARS: [&str; 6] = ["bool", "Id", "Req", "Duration", "Option", "Result"];
     let mut names = BTreeSet::new();
-    anabranch_lang::expr::idents(&ty.0, &mut names);
+    anabranch_lang::expr::idents(ty.stream(), &mut names);
     names.iter().all(|name| match protocol.aliases.iter().find(|alias| alias.name == *name) {
         Some(alias) => consists_of_scalars(protocol, &alias.ty, also),
         None => {

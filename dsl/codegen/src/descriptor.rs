@@ -33,9 +33,10 @@ pub fn types(protocol: &Protocol) -> TokenStream {
             let whole = ident(&protocol.role(whole).name);
             return quote!(#[doc = #first] #(#[doc = #docs])* pub type #name = #whole;);
         }
-        if let Some(ir::Tokens(import)) =
+        if let Some(import) =
             protocol.uses.iter().find(|u| anabranch_lang::resolve::addressed(protocol, u) == Some(i))
         {
+            let import = import.stream();
             let wrong =
                 format!("`{text}` is imported from a protocol where it has another place among the roles");
             return quote! {
@@ -46,7 +47,7 @@ pub fn types(protocol: &Protocol) -> TokenStream {
         quote!(__core::address!(#[doc = #first] #(#[doc = #docs])* #name, #text, #number);)
     });
     let aliases = protocol.aliases.iter().map(|alias| {
-        let (name, ty) = (ident(&alias.name), &alias.ty.0);
+        let (name, ty) = (ident(&alias.name), alias.ty.stream());
         let doc = format!("`{}` of the protocol.", alias.name);
         quote!(#[doc = #doc] pub type #name = #ty;)
     });
@@ -57,7 +58,7 @@ pub fn types(protocol: &Protocol) -> TokenStream {
 pub fn params(protocol: &Protocol) -> TokenStream {
     let names: Vec<_> = protocol.params.iter().map(|p| ident(&p.name)).collect();
     let texts: Vec<_> = protocol.params.iter().map(|p| &p.name).collect();
-    let types: Vec<_> = protocol.params.iter().map(|p| &p.ty.0).collect();
+    let types: Vec<_> = protocol.params.iter().map(|p| p.ty.stream()).collect();
     let defaults: Vec<_> = protocol.params.iter().map(|p| default(protocol, p)).collect();
     quote! {
         #[derive(Clone, Debug)]
@@ -80,7 +81,8 @@ fn constant(protocol: &Protocol, value: Option<&Constant>, ty: &ir::Tokens) -> T
         None => quote!(None),
         Some(Constant::Millis(n)) => quote!(Some(::core::time::Duration::from_millis(#n))),
         Some(Constant::Rust(tokens)) => {
-            let tokens = with_strings(protocol, tokens, ty).unwrap_or_else(|| tokens.clone()).0;
+            let tokens =
+                with_strings(protocol, tokens, ty).unwrap_or_else(|| tokens.clone()).stream().clone();
             quote!(Some(#tokens))
         }
     }
@@ -89,7 +91,7 @@ fn constant(protocol: &Protocol, value: Option<&Constant>, ty: &ir::Tokens) -> T
 /// Columns as a constant of the type `describe::Columns`.
 fn column_table<'a>(columns: impl Iterator<Item = &'a ir::Column>) -> TokenStream {
     let all = columns.map(|c| {
-        let (name, ty) = (&c.name, &c.ty.0);
+        let (name, ty) = (&c.name, c.ty.stream());
         quote!((#name, <#ty as __core::data::Data>::schema))
     });
     quote!(&[#(#all),*])
@@ -110,7 +112,8 @@ fn entry(number: usize, relation: &ir::Relation) -> Option<TokenStream> {
 /// Generates the descriptor and `protocol()`. `protocol` is the expansion of `written`.
 pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
     let (name, text) = (&protocol.name, print::print(protocol));
-    let declaration = |relation: &ir::Relation| print::declaration_text(protocol, relation).unwrap_or_default();
+    let declaration =
+        |relation: &ir::Relation| print::declaration_text(protocol, relation).unwrap_or_default();
     let roles = protocol.roles.iter().map(|r| &r.name);
     let role_count = protocol.roles.len();
     let of = |f: &dyn Fn(usize, &ir::Relation) -> Option<TokenStream>| -> Vec<TokenStream> {
@@ -133,7 +136,7 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
         let (args, reply) = (columns(r.columns[1..].iter()), columns(request.reply.iter()));
         let error = match &request.error {
             Some(ty) => {
-                let ty = &ty.0;
+                let ty = ty.stream();
                 quote!(Some(<#ty as __core::data::Data>::schema()))
             }
             None => quote!(None),
@@ -202,7 +205,7 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
         let key = if r.is_table() { r.key.unwrap_or(r.columns.len()) } else { 0 };
         let (name, tag, role, columns) = (&r.name, i as u16, r.role?.0 as u16, columns(r.columns.iter()));
         let firsts = r.columns.iter().map(|c| {
-            let (ty, value) = (&c.ty.0, constant(protocol, c.first.as_ref(), &c.ty));
+            let (ty, value) = (c.ty.stream(), constant(protocol, c.first.as_ref(), &c.ty));
             quote! {{
                 let __first: Option<#ty> = #value;
                 __first.map(|__first| __core::data::Data::to_value(&__first))
@@ -215,7 +218,8 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
         }))
     });
     let params = protocol.params.iter().map(|p| {
-        let (name, ty, text, default) = (&p.name, &p.ty.0, p.ty.0.to_string(), default(protocol, p));
+        let (name, ty, text, default) =
+            (&p.name, p.ty.stream(), p.ty.stream().to_string(), default(protocol, p));
         quote! {{
             let __default: Option<#ty> = #default;
             __core::node::ParamInfo {
@@ -228,7 +232,7 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
     });
     let checks = protocol.params.iter().map(|p| {
         let (name, text, ty, shown, default) =
-            (ident(&p.name), &p.name, &p.ty.0, p.ty.0.to_string(), default(protocol, p));
+            (ident(&p.name), &p.name, p.ty.stream(), p.ty.stream().to_string(), default(protocol, p));
         quote! {
             let #name: Option<#ty> =
                 __core::code::check_param::<#ty>(__params, #text, #shown, #default, &mut __problems);
@@ -239,7 +243,7 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
     let role_numbers: Vec<_> = (0..role_count as u16).collect();
     let role_names: Vec<_> = protocol.roles.iter().map(|r| ident(&r.name)).collect();
     let requires = protocol.requires.iter().map(|e| {
-        let (tokens, text) = (&e.tokens.0, e.tokens.0.to_string());
+        let (tokens, text) = (e.tokens.stream(), e.tokens.stream().to_string());
         let holes = (0..e.holes.len()).map(|i| format_ident!("__hole{i}"));
         let params = super::expr::copies(protocol, tokens);
         quote! {{
@@ -253,7 +257,7 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
     let firsts = protocol.relations.iter().filter_map(|r| {
         let (RelationKind::Var(Some(first)), Some(role)) = (&r.kind, r.role) else { return None };
         let (name, leaf, role) = (&r.name, first.leaf.0, role.0 as u16);
-        anabranch_lang::expr::may_fail(&first.tokens.0).then(|| {
+        anabranch_lang::expr::may_fail(first.tokens.stream()).then(|| {
             quote! {
                 let __all = [#((::std::string::String::from(#texts), __core::data::Data::to_value(&#names))),*];
                 __core::code::check_first(self.leaves(), #leaf, #name, #role, __layout, __all.into(), &mut __problems);

@@ -50,7 +50,7 @@ impl Cx<'_> {
     pub fn log_firsts(&self) -> TokenStream {
         let all = self.durable().into_iter().filter_map(|rel| {
             let Class::Var(Some(PExpr::Rust(first))) = &self.rel(rel).class else { return None };
-            if self.locals(&first.expr.tokens.0).is_empty() {
+            if self.locals(first.expr.tokens.stream()).is_empty() {
                 return None;
             }
             let (row_ty, entry) = (self.row_ty(rel), self.log_entry(rel, true));
@@ -225,8 +225,8 @@ impl Cx<'_> {
         let (mut images, mut loads) = (Vec::new(), Vec::new());
         for (id, machine) in self.durable_machines() {
             let runner = format_ident!("__machine{}", id.0);
-            let place = name_of(&machine.implementation.0);
-            let command = self.protocol.relation(machine.feed).columns[1].ty.0.clone();
+            let place = name_of(machine.implementation.stream());
+            let command = self.protocol.relation(machine.feed).columns[1].ty.stream().clone();
             let (feed, jump) = (u64::from(machine.feed.0), u64::from(machine.load.0));
             let part: Vec<u64> = machine.part.iter().map(|part| part.0.into()).collect();
             save.extend(blamed(
@@ -315,7 +315,8 @@ impl Cx<'_> {
     pub fn machine_methods(&self) -> Option<TokenStream> {
         let (mut records, mut histories, mut prunes) = (Vec::new(), Vec::new(), Vec::new());
         for (id, machine) in self.machines() {
-            let (runner, place) = (format_ident!("__machine{}", id.0), name_of(&machine.implementation.0));
+            let (runner, place) =
+                (format_ident!("__machine{}", id.0), name_of(machine.implementation.stream()));
             let is_sharded = self.protocol.is_sharded_by(machine);
             let shard = match is_sharded {
                 true => quote!((self.__partition, self.__route_0.partitions())),
@@ -352,7 +353,7 @@ impl Cx<'_> {
                 let __n = (self.#last,);
                 self.#add(&__n);
             };
-            Some(blamed(resume, name_of(&machine.implementation.0)))
+            Some(blamed(resume, name_of(machine.implementation.stream())))
         });
         quote!(#(#resumed)*)
     }

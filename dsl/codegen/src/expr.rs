@@ -37,7 +37,7 @@ impl Cx<'_> {
             PExpr::Sound(all) => {
                 let all = all.iter().map(|c| {
                     let conditions = c.conditions.iter().map(|e| self.value(vars, e));
-                    let (value, ty) = (self.value(vars, &c.value), &c.ty.0);
+                    let (value, ty) = (self.value(vars, &c.value), c.ty.stream());
                     quote!(if true #(&& #conditions)* { let _: #ty = #value; })
                 });
                 quote!({ #(#all)* true })
@@ -96,7 +96,7 @@ impl Cx<'_> {
     /// The items of a `for`. A lazy iterator is collected at once, because it may borrow locals of its expression.
     pub fn items(&self, vars: &[Variable], expr: &PExpr) -> TokenStream {
         match expr {
-            PExpr::Rust(rust) => self.rust(vars, rust, arith::is_lazy(&rust.expr.tokens.0)),
+            PExpr::Rust(rust) => self.rust(vars, rust, arith::is_lazy(rust.expr.tokens.stream())),
             PExpr::Var(s) if holds_shared(vars, *s) => {
                 let name = slot(*s);
                 quote!(__Stored::view(#name).iter().cloned())
@@ -107,7 +107,7 @@ impl Cx<'_> {
 
     fn rust(&self, vars: &[Variable], rust: &RustExpr, collect: bool) -> TokenStream {
         let RustExpr { expr, vars: slots, holes, early, stops } = rust;
-        let mut tokens = whole(&expr.tokens.0);
+        let mut tokens = whole(expr.tokens.stream());
         let params = copies(self.protocol, &tokens);
         if slots.is_empty() && holes.is_empty() && params.is_empty() && !may_fail(&tokens) {
             return tokens;
@@ -133,7 +133,7 @@ impl Cx<'_> {
             quote!(let #name = #value;)
         });
         let holes: Vec<_> = holes.collect();
-        let place = begin(&expr.tokens.0);
+        let place = begin(expr.tokens.stream());
         // Initial values of variables are constants, and belong to no match.
         let lost = if may_fail(&tokens) { self.abandon_match(!early, *stops) } else { quote!() };
         let guarded = if lost.is_empty() { None } else { arith::guarded(&tokens, &lost) };
@@ -262,7 +262,8 @@ pub fn copies(protocol: &ir::Protocol, tokens: &TokenStream) -> TokenStream {
         })
     }
     let is_copy = |ty: &str| INTEGERS.contains(&ty) || ty == "bool" || ty == "Duration";
-    let all = protocol.params.iter().filter(|p| !is_copy(&p.ty.0.to_string()) && consumes(tokens, &p.name));
+    let all =
+        protocol.params.iter().filter(|p| !is_copy(&p.ty.stream().to_string()) && consumes(tokens, &p.name));
     let names = all.map(|param| ident(&param.name));
     quote!(#(let #names = ::core::clone::Clone::clone(&#names);)*)
 }

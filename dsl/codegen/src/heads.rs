@@ -235,7 +235,7 @@ impl Cx<'_> {
             let names: Vec<_> = (0..args.len()).map(|i| format_ident!("__arg{j}_{i}")).collect();
             for (i, (name, arg)) in names.iter().zip(args).enumerate() {
                 let value = match function.args.get(i).and_then(|t| t.as_ref()) {
-                    Some(ty) => self.value_as(vars, arg, &ty.0),
+                    Some(ty) => self.value_as(vars, arg, ty.stream()),
                     None => self.value(vars, arg),
                 };
                 values.push(quote!(let #name = #value;));
@@ -333,7 +333,7 @@ impl Cx<'_> {
     fn encode_args(&self, vars: &[Variable], rel: ir::RelId, args: &[PExpr]) -> (TokenStream, TokenStream) {
         let (mut before, mut encode) = (quote!(), quote!());
         for (i, (arg, column)) in args.iter().zip(&self.protocol.relation(rel).columns).enumerate() {
-            let ty = &column.ty.0;
+            let ty = column.ty.stream();
             match arg {
                 PExpr::Var(s) => {
                     let (name, span) = (super::context::slot(*s), super::context::slot_span(vars, *s));

@@ -131,7 +131,7 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
     };
     let types = |rel: RelIx, n: usize| -> Vec<String> {
         let columns = &plan.relation(rel).columns;
-        let ty = |c: &usize| columns[*c].ty.as_ref().map_or_else(String::new, |t| t.0.to_string());
+        let ty = |c: &usize| columns[*c].ty.as_ref().map_or_else(String::new, |t| t.stream().to_string());
         first(rel).prefix[..n].iter().map(ty).collect()
     };
     let key = |rel: RelIx, by: &Reach, n: usize| -> Option<Vec<Slot>> {

@@ -65,7 +65,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         walk.scope.clear();
         match &relation.kind {
             RelationKind::Var(Some(first)) => {
-                let types: Vec<_> = relation.columns.iter().map(|c| &c.ty.0).collect();
+                let types: Vec<_> = relation.columns.iter().map(|c| c.ty.stream()).collect();
                 let ty = if let [one] = &types[..] { quote!(#one) } else { quote!((#(#types),*)) };
                 walk.expr(first, Some(ty));
             }
@@ -75,7 +75,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         if let Some(Routing::By(e) | Routing::To(e)) = &relation.routing {
             walk.role = None;
             for column in &relation.columns {
-                let ty = &column.ty.0;
+                let ty = column.ty.stream();
                 walk.scope.insert(column.name.clone(), quote!(None::<#ty>));
             }
             let number = matches!(&relation.routing, Some(Routing::To(_)));
@@ -116,7 +116,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         })
     });
     let machines = protocol.machines.iter().enumerate().map(|(i, m)| {
-        let (i, ty) = (i as u32, &m.implementation.0);
+        let (i, ty) = (i as u32, m.implementation.stream());
         let machine = quote!(#i => Some(::std::boxed::Box::new(__core::machine::Erased(<#ty as ::core::default::Default>::default()))),);
         blamed(machine, name_of(ty))
     });
@@ -176,7 +176,7 @@ impl Walk<'_> {
             );
         }
         for param in self.protocol.params.iter().filter(|p| used.contains(&p.name)) {
-            let (name, text, ty) = (ident(&param.name), &param.name, &param.ty.0);
+            let (name, text, ty) = (ident(&param.name), &param.name, param.ty.stream());
             out.extend(quote!(let #name = __core::code::typed::<#ty>(__env.params.get(#text))?;));
         }
         if used.contains("partition") && self.role.is_some() {
@@ -191,7 +191,7 @@ impl Walk<'_> {
         out
     }
     fn column_ty(&self, rel: RelId, column: usize) -> TokenStream {
-        self.protocol.relation(rel).columns[column].ty.0.clone()
+        self.protocol.relation(rel).columns[column].ty.stream().clone()
     }
 
     /// The type of an expression's value as a closure body of type `Option<T>`.
@@ -199,7 +199,7 @@ impl Walk<'_> {
         if let Some(bound) = e.var.as_ref().and_then(|v| self.scope.get(v)) {
             return bound.clone();
         }
-        let tokens = &whole(&e.tokens.0);
+        let tokens = &whole(e.tokens.stream());
         let environment = self.environment(tokens);
         let vars = e.vars.iter().map(|v| {
             let (name, witness) = (ident(v), self.scope.get(v).cloned().unwrap_or_else(|| quote!(None)));
@@ -215,7 +215,7 @@ impl Walk<'_> {
     fn integer(&self, arg: &Expr) -> Option<TokenStream> {
         self.args
             .get(&arg.leaf)
-            .map(|ty| ty.0.clone())
+            .map(|ty| ty.stream().clone())
             .filter(|ty| INTEGERS.contains(&ty.to_string().as_str()))
     }
     fn argument(&self, arg: &Expr) -> TokenStream {
@@ -227,7 +227,7 @@ impl Walk<'_> {
             Hole::Lookup { rel, .. } => {
                 let relation = self.protocol.relation(*rel);
                 let types: Vec<_> =
-                    relation.columns[relation.key.unwrap_or(0)..].iter().map(|c| &c.ty.0).collect();
+                    relation.columns[relation.key.unwrap_or(0)..].iter().map(|c| c.ty.stream()).collect();
                 let ty = if let [one] = &types[..] { quote!(#one) } else { quote!((#(#types),*)) };
                 quote!(None::<Option<#ty>>)
             }
@@ -253,7 +253,7 @@ impl Walk<'_> {
     /// type of `__value`, which is the expression's value or one of its items.
     fn expr_with(&mut self, e: &Expr, expected: Option<TokenStream>, items: bool, fits: Option<TokenStream>) {
         // A bare aggregate has the expected type, which rustc may need, as in `min(r.and(Err(e)))`.
-        let given = expected.as_ref().filter(|_| e.tokens.0.to_string() == "__hole0");
+        let given = expected.as_ref().filter(|_| e.tokens.stream().to_string() == "__hole0");
         let mut witnessed = None;
         for hole in &e.holes {
             match hole {
@@ -283,9 +283,9 @@ impl Walk<'_> {
         if !self.done.insert(e.leaf.0) {
             return;
         }
-        let declared = expected.clone().map(anabranch_lang::ir::Tokens);
+        let declared = expected.clone().map(anabranch_lang::ir::Tokens::new);
         let owned = declared.and_then(|ty| owned_text(self.protocol, e, &ty));
-        let (leaf, tokens) = (e.leaf.0, &whole(&owned.as_ref().unwrap_or(e).tokens.0));
+        let (leaf, tokens) = (e.leaf.0, &whole(&owned.as_ref().unwrap_or(e).tokens.stream()));
         let lost = quote!(return ::core::option::Option::None;);
         let lazy = items && arith::is_lazy(tokens);
         let parted = |tokens: TokenStream| if self.routes { apart(&tokens, &e.vars) } else { tokens };
@@ -321,7 +321,8 @@ impl Walk<'_> {
                 quote!({ let __value: #ty = { #tokens }; Some(__core::data::Data::to_value(&__value)) })
             }
             (None, _) => {
-                let erased = quote_spanned!(begin(&e.tokens.0)=> __core::data::Data::to_value(&__value));
+                let erased =
+                    quote_spanned!(begin(e.tokens.stream())=> __core::data::Data::to_value(&__value));
                 quote!({ let __value = { #tokens }; #fits Some(#erased) })
             }
         };
@@ -335,7 +336,10 @@ impl Walk<'_> {
 
     /// The type of a variable, if it is certain enough to be annotated, as in the node's code.
     fn sure(&self, name: &str) -> Option<&TokenStream> {
-        self.types.get(name).filter(|inferred| inferred.known == Known::Sure).map(|inferred| &inferred.ty.0)
+        self.types
+            .get(name)
+            .filter(|inferred| inferred.known == Known::Sure)
+            .map(|inferred| inferred.ty.stream())
     }
     /// Statements that give `__value` the types of a pattern's variables.
     fn fits(&self, p: &Pattern) -> Option<TokenStream> {
@@ -376,7 +380,7 @@ impl Walk<'_> {
             Pattern::Wild(_) => {}
             Pattern::Var(v) => self.name(v, witness),
             Pattern::Value(e) if ty.is_some() => self.expr(e, ty),
-            Pattern::Value(e) if syn::parse2::<syn::LitStr>(e.tokens.0.clone()).is_ok() => {
+            Pattern::Value(e) if syn::parse2::<syn::LitStr>(e.tokens.stream().clone()).is_ok() => {
                 self.expr(e, Some(quote!(String)))
             }
             Pattern::Value(e) => {
@@ -429,11 +433,11 @@ impl Walk<'_> {
                 Literal::For(p, e) => {
                     self.expr_with(e, None, true, self.fits(p));
                     let mut collected = e.clone();
-                    if arith::is_lazy(&e.tokens.0) {
-                        collected.tokens.0 = arith::collected(collected.tokens.0);
+                    if arith::is_lazy(e.tokens.stream()) {
+                        collected.tokens = Tokens::new(arith::collected(collected.tokens.stream().clone()));
                     }
                     let items = self.witness(&collected);
-                    let item = quote_spanned!(begin(&e.tokens.0)=> __core::code::item((|| #items)()?));
+                    let item = quote_spanned!(begin(e.tokens.stream())=> __core::code::item((|| #items)()?));
                     self.pattern(p, item, None);
                 }
             }
@@ -442,7 +446,7 @@ impl Walk<'_> {
 
     fn head(&mut self, head: &Head) {
         let columns = |walk: &Self, rel: RelId| -> Vec<TokenStream> {
-            walk.protocol.relation(rel).columns.iter().map(|c| c.ty.0.clone()).collect()
+            walk.protocol.relation(rel).columns.iter().map(|c| c.ty.stream().clone()).collect()
         };
         match head {
             Head::Now { rel, args } | Head::Next { rel, args } => {
@@ -466,13 +470,13 @@ impl Walk<'_> {
             Head::Reply { rel, req, args } => {
                 self.expr(req, Some(quote!(__core::id::Req)));
                 let RelationKind::Request(request) = &self.protocol.relation(*rel).kind else { return };
-                let types: Vec<_> = request.reply.iter().map(|c| c.ty.0.clone()).collect();
+                let types: Vec<_> = request.reply.iter().map(|c| c.ty.stream().clone()).collect();
                 args.iter().zip(types).for_each(|(e, ty)| self.expr(e, Some(ty)));
             }
             Head::Refuse { rel, req, error } => {
                 self.expr(req, Some(quote!(__core::id::Req)));
                 let RelationKind::Request(request) = &self.protocol.relation(*rel).kind else { return };
-                let ty = request.error.as_ref().map(|t| t.0.clone());
+                let ty = request.error.as_ref().map(|t| t.stream().clone());
                 self.expr(error, ty);
             }
             Head::Redirect { rel, req, to } => {

@@ -89,7 +89,7 @@ fn module(
         .uses
         .iter()
         .filter(|u| anabranch_lang::resolve::addressed(protocol, u).is_none())
-        .map(|u| &u.0);
+        .map(|u| u.stream());
     let (types, params, rules) =
         (descriptor::types(protocol), descriptor::params(protocol), descriptor::rule_texts(protocol));
     let (descriptor, leaves) = (descriptor::descriptor(written, protocol), leaves::leaves(protocol));

@@ -330,7 +330,7 @@ impl Cx<'_> {
                 let (mut name, value) = (self.fresh("x"), self.items(vars, e));
                 // If the value is not iterable, the error must point at the user's code.
                 let place = match e {
-                    PExpr::Rust(e) => begin(&e.expr.tokens.0),
+                    PExpr::Rust(e) => begin(e.expr.tokens.stream()),
                     PExpr::Var(s) => slot_span(vars, *s),
                     PExpr::Found(..) | PExpr::Missing(_) | PExpr::Sound(_) => name.span(),
                 };

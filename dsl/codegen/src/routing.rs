@@ -86,12 +86,12 @@ fn value(routing: &Routing, relation: &Relation, columns: &[Column], check: &Tok
     let of = |name: &String| relation.columns.iter().position(|c| c.name == *name);
     if let (Some(column), false) = (e.var.as_ref().and_then(of), number) {
         let ((column, is_shared), ty) = (&columns[column], &relation.columns[column].ty);
-        let ty = if *is_shared { shared_ty(ty) } else { ty.0.clone() };
+        let ty = if *is_shared { shared_ty(ty) } else { ty.stream().clone() };
         return quote!(u64::from(<#ty as __core::data::Data>::route(#column)));
     }
     let binds = relation.columns.iter().zip(columns).filter(|(c, _)| e.vars.contains(&c.name)).map(
         |(c, (at, is_shared))| {
-            let (name, ty) = (ident(&c.name), &c.ty.0);
+            let (name, ty) = (ident(&c.name), c.ty.stream());
             match is_shared {
                 true => quote!(let #name: #ty = __Stored::to_user(#at);),
                 false => quote!(let #name: #ty = <#ty as ::core::clone::Clone>::clone(#at);),
@@ -100,12 +100,12 @@ fn value(routing: &Routing, relation: &Relation, columns: &[Column], check: &Tok
     );
     // An arithmetic error routes by 0, wherever the routing is computed.
     let lost = quote!(break '__by 0;);
-    let tokens = match arith::guarded(&e.tokens.0, &lost) {
+    let tokens = match arith::guarded(e.tokens.stream(), &lost) {
         Some(tokens) => {
             let place = begin(&tokens);
             arith::watched(block(apart(&tokens, &e.vars), place), place, &lost)
         }
-        None => apart(&e.tokens.0, &e.vars),
+        None => apart(e.tokens.stream(), &e.vars),
     };
     match number {
         true => quote!('__by: { #(#binds)* let __number: u64 = { #tokens }; __number }),
@@ -143,7 +143,7 @@ pub fn apart(tokens: &TokenStream, columns: &[String]) -> TokenStream {
 pub fn request(relation: &Relation, is_sharded: bool) -> TokenStream {
     let Some(routing) = &relation.routing else { return quote!(None) };
     let names: Vec<_> = (0..relation.columns.len()).map(|i| format_ident!("__c{i}")).collect();
-    let types = relation.columns.iter().map(|c| &c.ty.0).skip(1);
+    let types = relation.columns.iter().map(|c| c.ty.stream()).skip(1);
     let (first, rest) = names.split_first().expect("a request has its `req`");
     let columns: Vec<_> = names.iter().map(|name| (quote!((&#name)), false)).collect();
     let check = is_sharded.then(|| {
@@ -171,7 +171,7 @@ pub fn table(relation: &Relation) -> TokenStream {
         Some(routing) => routing,
     };
     let names: Vec<_> = (0..relation.columns.len()).map(|i| format_ident!("__c{i}")).collect();
-    let types = relation.columns.iter().map(|c| &c.ty.0);
+    let types = relation.columns.iter().map(|c| c.ty.stream());
     let (columns, at): (Vec<_>, Vec<_>) =
         names.iter().enumerate().map(|(i, n)| ((quote!((&#n)), false), i)).unzip();
     let (value, n) = (value(routing, relation, &columns, &quote!()), names.len());

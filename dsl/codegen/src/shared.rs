@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The stored form of a type of a [`Family`].
 pub fn shared_ty(ty: &Tokens) -> TokenStream {
-    let ty = &ty.0;
+    let ty = ty.stream();
     quote!(__Shared<#ty>)
 }
 
@@ -27,7 +27,7 @@ pub fn is_shared(ty: &TokenStream) -> bool {
 
 /// The type of a variable, if it is shared.
 pub fn shared_var(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
-    vars.get(slot.index())?.ty.as_ref().map(|ty| &ty.0).filter(|ty| is_shared(ty))
+    vars.get(slot.index())?.ty.as_ref().map(|ty| ty.stream()).filter(|ty| is_shared(ty))
 }
 
 /// Whether a variable is shared.
@@ -81,7 +81,7 @@ impl Family {
     /// interchangeably with a type of another name, since only rustc knows those types.
     pub fn shared_in(protocol: &Protocol, plan: &RolePlan) -> Vec<Family> {
         let mut imported = BTreeSet::new();
-        protocol.uses.iter().for_each(|path| idents(&path.0, &mut imported));
+        protocol.uses.iter().for_each(|path| idents(&path.stream(), &mut imported));
         let all = [(Family::String, "String"), (Family::Vec, "Vec")].into_iter();
         let known = all.filter(|(_, name)| !imported.contains(*name)).map(|(family, _)| family);
         known.filter(|family| !mixes_names(protocol, plan, *family)).collect()
@@ -94,7 +94,7 @@ pub fn retyped(protocol: &Protocol, plan: &RolePlan, families: &[Family]) -> Rol
         if let Some(ty) =
             ty.as_mut().filter(|ty| Family::of(protocol, ty).is_some_and(|family| families.contains(&family)))
         {
-            *ty = Tokens(shared_ty(ty));
+            *ty = Tokens::new(shared_ty(ty));
         }
     };
     let mut plan = plan.clone();
@@ -110,7 +110,7 @@ pub fn retyped(protocol: &Protocol, plan: &RolePlan, families: &[Family]) -> Rol
             kept.flat_map(|f| &mut f.args).for_each(retype);
         }
     }
-    let shared = |column: &Column| column.ty.clone().filter(|ty| is_shared(&ty.0));
+    let shared = |column: &Column| column.ty.clone().filter(|ty| is_shared(ty.stream()));
     let types: Vec<Vec<_>> = plan.relations.iter().map(|r| r.columns.iter().map(shared).collect()).collect();
     pipelines_mut(&mut plan).for_each(|p| retype_variables(p, &types));
     plan

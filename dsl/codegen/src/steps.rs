@@ -387,7 +387,7 @@ impl Cx<'_> {
             });
         }
         // If the type is not a `Machine`, or has another command type, the error must point at it.
-        blamed(out, name_of(&machine.implementation.0))
+        blamed(out, name_of(machine.implementation.stream()))
     }
 
     /// Generates a state machine's `save` and `ask` queries. Each distinct query runs once, however many rules derive
@@ -428,7 +428,7 @@ impl Cx<'_> {
                 }
             });
         }
-        blamed(out, name_of(&machine.implementation.0))
+        blamed(out, name_of(machine.implementation.stream()))
     }
 
     /// An event's rows as a slice.

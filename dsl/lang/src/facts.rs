@@ -28,9 +28,7 @@ fn forwards(rule: &Rule, source: RelId) -> bool {
     let (Head::Now { args, .. } | Head::Next { args, .. } | Head::Send { args, .. }) = &rule.head else {
         return false;
     };
-    let is_same = |(pattern, arg): (&Pattern, &Expr)| {
-        matches!(pattern, Pattern::Var(var) if arg.var.as_ref() == Some(&var.name))
-    };
+    let is_same = |(pattern, arg): (&Pattern, &Expr)| matches!(pattern, Pattern::Var(var) if arg.var.as_ref() == Some(&var.name));
     rule.body.iter().any(|literal| {
         matches!(literal, Literal::Atom(atom) if atom.rel == source && !atom.negated
             && atom.args.len() == args.len() && atom.args.iter().zip(args).all(is_same))

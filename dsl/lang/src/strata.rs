@@ -156,7 +156,7 @@ fn with_rules<'p, 'r>(
         let conditions =
             other.body[prefix..].iter().filter_map(|l| if let Literal::If(e) = l { Some(e) } else { None });
         let before = conditions.take_while(|e| !std::ptr::eq(*e, *last) && e.holes.is_empty());
-        let deciding = before.chain(guards.iter().copied().filter(|e| branches(&e.tokens.0)));
+        let deciding = before.chain(guards.iter().copied().filter(|e| branches(e.tokens.stream())));
         body.to_mut().extend(deciding.map(|e| Literal::Let(Pattern::Wild(e.place), e.clone())));
         body.to_mut().extend(guards.into_iter().map(|e| Literal::If(e.clone())));
     }
@@ -169,7 +169,7 @@ pub fn fallible_prefix_exprs(rule: &Rule) -> Vec<&Expr> {
     let (bound, own) = (body_vars(&rule.body[..n]), &rule.body[n..]);
     let is_bound = |name: &String| bound.iter().any(|b| b.name == *name);
     let is_of_prefix =
-        |e: &Expr| e.holes.is_empty() && e.vars.iter().all(is_bound) && is_call_free(&e.tokens.0);
+        |e: &Expr| e.holes.is_empty() && e.vars.iter().all(is_bound) && is_call_free(e.tokens.stream());
     // After any other literal, an error cancels only this rule.
     let first = own.iter().take_while(|literal| match literal {
         Literal::If(e) => is_of_prefix(e),
@@ -181,7 +181,7 @@ pub fn fallible_prefix_exprs(rule: &Rule) -> Vec<&Expr> {
     if first.count() == own.len() {
         all.extend(head_exprs(&rule.head));
     }
-    all.retain(|e| may_fail(&e.tokens.0) && is_of_prefix(e));
+    all.retain(|e| may_fail(e.tokens.stream()) && is_of_prefix(e));
     all
 }
 
@@ -240,7 +240,7 @@ fn uses(expr: &Expr, name: &str) -> bool {
 /// in monotone comparisons, and not as a lookup key.
 pub fn is_upward(condition: &Expr, name: &str, lattice: Lattice) -> bool {
     !uses(&Expr { vars: Vec::new(), ..condition.clone() }, name)
-        && syn::parse2(condition.tokens.0.clone()).is_ok_and(|e| upward(&e, name, lattice))
+        && condition.tokens.expr().is_some_and(|e| upward(&e, name, lattice))
 }
 
 fn upward(expr: &syn::Expr, name: &str, lattice: Lattice) -> bool {

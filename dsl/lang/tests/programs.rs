@@ -23,7 +23,7 @@ fn multi_paxos() {
     let p = clean(include_str!("../../testdata/multi_paxos.anabranch"));
     assert_eq!(p.roles.len(), 3);
     for r in &p.relations {
-        let cols: Vec<String> = r.columns.iter().map(|c| format!("{}: {}", c.name, c.ty.0)).collect();
+        let cols: Vec<String> = r.columns.iter().map(|c| format!("{}: {}", c.name, c.ty.stream())).collect();
         println!("{}({}) {:?}", r.name, cols.join(", "), r.key);
     }
 }
@@ -52,7 +52,8 @@ fn a_tour_of_all_constructs() {
     let p = clean(include_str!("../../testdata/tour.anabranch"));
     let types = |name: &str| {
         let r = p.relations.iter().find(|r| r.name == name).expect("a relation of that name");
-        let columns: Vec<String> = r.columns.iter().map(|c| format!("{}: {}", c.name, c.ty.0)).collect();
+        let columns: Vec<String> =
+            r.columns.iter().map(|c| format!("{}: {}", c.name, c.ty.stream())).collect();
         (columns.join(", "), r.key)
     };
     assert_eq!(

@@ -11,10 +11,13 @@ use std::fs::read_to_string;
 pub fn protocol(input: TokenStream) -> TokenStream {
     let named = RefCell::new(Vec::new());
     let files = |path: &str| -> std::io::Result<String> {
-        let here = Span::call_site().local_file().ok_or_else(|| std::io::Error::other("the compiler does not say which file this is"))?;
+        let here = Span::call_site()
+            .local_file()
+            .ok_or_else(|| std::io::Error::other("the compiler does not say which file this is"))?;
         let found = here.with_file_name(path);
-        let text =
-            read_to_string(&found).map_err(|error| std::io::Error::new(error.kind(), format!("{} cannot be read: {error}", found.display())))?;
+        let text = read_to_string(&found).map_err(|error| {
+            std::io::Error::new(error.kind(), format!("{} cannot be read: {error}", found.display()))
+        })?;
         named.borrow_mut().push(path.to_owned());
         Ok(text)
     };

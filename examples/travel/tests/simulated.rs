@@ -94,8 +94,9 @@ fn check(history: &History<'_>) -> Result<(), String> {
         }
         // Every acknowledged booking is paid, and only requested bookings are.
         let responded_us = look.responded_us.unwrap_or(u64::MAX);
-        let least =
-            bookings.iter().filter(|run| is_booked(run) && run.responded_us.is_some_and(|at| at < look.requested_us));
+        let least = bookings
+            .iter()
+            .filter(|run| is_booked(run) && run.responded_us.is_some_and(|at| at < look.requested_us));
         let most = bookings.iter().filter(|run| run.requested_us <= responded_us);
         let (least, most) = (least.count() as i64 * PRICE, most.count() as i64 * PRICE);
         if owed + earned != 0 || earned % PRICE != 0 || !(least..=most).contains(&earned) {

@@ -158,7 +158,7 @@ fn a_snapshot_loads_in_parts_of_any_length_across_restarts() {
 fn a_replica_starts_from_a_snapshot_in_pieces_of_any_length() {
     let (protocol, layout) = (anabranch_kv::protocol(false), Layout::of(&[1, 1, 1]));
     let fresh = || protocol.node(Setup::first(layout.clone().into(), layout.position(NodeIndex(2)).unwrap()));
-    let feed = protocol.logged().iter().find(|logged| logged.name == "kv").unwrap().tag;
+    let feed = protocol.logged.iter().find(|logged| logged.name == "kv").unwrap().tag;
     let (mut rng, mut replica, mut record) = (Rng(1), fresh(), Vec::new());
     // Commands after the gap stay pending, and follow the machine's state in the snapshot.
     for slot in (0..60u64).filter(|slot| *slot != 55) {

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The protocol of the log service with this name: `log` or `log_sharded`.
 pub fn protocol_named(name: &str) -> Option<&'static dyn Protocol> {
-    [log::protocol(), log_sharded::protocol()].into_iter().find(|protocol| protocol.name() == name)
+    [log::protocol(), log_sharded::protocol()].into_iter().find(|protocol| protocol.name == name)
 }
 
 /// Reads the deployment file of a running log service, sharded or not.

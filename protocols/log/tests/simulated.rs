@@ -127,7 +127,7 @@ fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     // Small pages, so that a store needs several to catch up.
     let page = [("page".to_string(), Value::Int(3))].into();
     let mut layout = Layout::of(&[2, 3]);
-    layout.roles.iter_mut().for_each(|role| role.partitions = if protocol.is_sharded() { 2 } else { 1 });
+    layout.roles.iter_mut().for_each(|role| role.partitions = if protocol.is_sharded { 2 } else { 1 });
     Ok(Tester::new(protocol, layout, page)?.with_check(read_as_written()))
 }
 
@@ -184,7 +184,7 @@ fn sharded_logs_are_right_under_all_faults() {
 #[test]
 fn both_protocols_have_the_same_requests() {
     let requests = |protocol: &dyn Protocol| {
-        Vec::from_iter(protocol.requests().into_iter().map(|it| (it.name, it.tag, it.args, it.reply)))
+        Vec::from_iter(protocol.requests.clone().into_iter().map(|it| (it.name, it.tag, it.args, it.reply)))
     };
     assert_eq!(
         requests(anabranch_log::log::protocol()),

@@ -21,7 +21,7 @@ fn protocol() -> Arc<dyn Protocol> {
 
 fn deployment(protocol: &dyn Protocol) -> Deployment {
     let sizes: Vec<u32> = protocol
-        .roles()
+        .roles
         .iter()
         .map(|role| if ["proposer", "proxy"].contains(role) { PROPOSERS } else { 3 })
         .collect();

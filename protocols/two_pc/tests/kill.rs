@@ -105,7 +105,7 @@ impl Harness {
             client,
             events: directory.join("events"),
             random: Rng(seed),
-            commit: protocol.requests()[0].tag,
+            commit: protocol.requests[0].tag,
             next: 0,
             outcomes: BTreeMap::new(),
             in_doubt: Vec::new(),

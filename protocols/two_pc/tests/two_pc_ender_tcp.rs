@@ -29,7 +29,7 @@ fn payload(text: &str) -> Bytes {
 
 /// A deployment in which every role is partitioned.
 fn deployment(protocol: &dyn Protocol, patience: i128) -> Deployment {
-    let roles = protocol.roles();
+    let roles = protocol.roles;
     let sizes: Vec<u32> =
         roles.iter().map(|role| if *role == "participant" { PARTICIPANTS } else { 1 }).collect();
     let whole = Deployment::local(protocol, &sizes).with_param("patience", Value::Int(patience));
@@ -75,7 +75,7 @@ macro_rules! commit_many {
         });
         let at = |role: &str| busiest(protocol.as_ref(), cluster.deployment(), role, $count);
         let counts: BTreeMap<String, f64> =
-            protocol.roles().iter().map(|role| (role.to_string(), at(role))).collect();
+            protocol.roles.iter().map(|role| (role.to_string(), at(role))).collect();
         stop(cluster);
         counts
     }};

@@ -42,7 +42,7 @@ impl World {
         }
     }
     fn commit(&mut self, number: u64, payload: &[u8]) {
-        let tag = two_pc::protocol().requests()[0].tag;
+        let tag = two_pc::protocol().requests[0].tag;
         let mut args = Vec::new();
         Bytes::copy_from_slice(payload).encode(&mut args);
         self.nodes[0].request(tag, Req { session: 7, number }, &mut Reader::new(&args)).unwrap();
@@ -168,7 +168,7 @@ fn durable_state_is_recovered_from_wal_and_snapshot() {
 #[test]
 fn malformed_messages_change_nothing() {
     let mut world = World::new(1);
-    let tag = two_pc::protocol().messages().iter().find(|m| m.name == "ack").unwrap().tag;
+    let tag = two_pc::protocol().messages.iter().find(|m| m.name == "ack").unwrap().tag;
     let mut good = Vec::new();
     anabranch::core::wire::put_varint(u64::from(tag), &mut good);
     Id::default().encode(&mut good);

@@ -168,7 +168,7 @@ impl Workflows {
         let mut turn = Vec::new();
         (Text::from(key), run.born, 0_u64, 0_u64, Told::All(run.function.clone(), run.args.clone(), log))
             .encode(&mut turn);
-        let replay = || self.protocol.functions()?.model("advance", &turn);
+        let replay = || self.protocol.functions.as_deref()?.model("advance", &turn);
         let _ = catch_unwind(AssertUnwindSafe(replay));
     }
 

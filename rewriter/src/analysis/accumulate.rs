@@ -374,7 +374,7 @@ fn counts(rule: &Rule) -> Result<Option<Growth>, Violation> {
     for expr in anabranch_lang::ir::query::head_exprs(&rule.head) {
         for hole in walk::holes(expr) {
             let Hole::Aggregate(a) = hole else { continue };
-            let whole = expr.holes.len() == 1 && expr.tokens.0.to_string() == "__hole0";
+            let whole = expr.holes.len() == 1 && expr.tokens.stream().to_string() == "__hole0";
             let plain = matches!(a.function, AggregateFn::Count | AggregateFn::CountDistinct);
             if !plain || !whole {
                 return Err(Violation::new(
@@ -446,7 +446,7 @@ fn ceiling(
         let Literal::Atom(atom) = literal else { continue };
         for (pattern, column) in atom.args.iter().zip(&s.relation(atom.rel).columns) {
             if pattern_name(pattern).as_ref() == Some(&name) {
-                let ty = column.ty.0.to_string();
+                let ty = column.ty.stream().to_string();
                 let role = s.p.roles.iter().position(|r| r.name == ty);
                 if let Some(role) = role {
                     return Some(anabranch_lang::ir::RoleId(role as u32));
@@ -460,14 +460,14 @@ fn ceiling(
 /// Whether a variable is only compared for equality with the expression `with`.
 fn equals(pattern: &Pattern, body: &[Literal], with: &str) -> bool {
     let Some(name) = pattern_name(pattern) else {
-        return matches!(pattern, Pattern::Value(e) if without_spaces(&e.tokens.0) == with);
+        return matches!(pattern, Pattern::Value(e) if without_spaces(e.tokens.stream()) == with);
     };
     let mut compared = false;
     for (e, is_if) in conditions(body) {
         if !walk::expr_vars(e).contains(&name) {
             continue;
         }
-        let text = without_spaces(&e.tokens.0);
+        let text = without_spaces(e.tokens.stream());
         if is_if && (text == format!("{name}=={with}") || text == format!("{with}=={name}")) {
             compared = true;
         } else {

@@ -142,7 +142,7 @@ fn find<T>(e: &Expr, pick: impl Fn(&syn::Expr) -> Option<T>) -> Vec<T> {
     each(e, &mut |e| {
         // Most expressions are plain variables, and parsing is slow.
         if e.var.is_none()
-            && let Ok(parsed) = syn::parse2(e.tokens.0.clone())
+            && let Some(parsed) = e.tokens.expr()
         {
             parts(&parsed, &mut |part| found.extend(pick(part)));
         }
@@ -238,6 +238,6 @@ pub(crate) fn may_panic_itself(e: &Expr) -> bool {
         })
     }
     let mut found = false;
-    each(e, &mut |e| found |= within(e.tokens.0.clone(), false));
+    each(e, &mut |e| found |= within(e.tokens.stream().clone(), false));
     found || !find(e, |e| matches!(e, syn::Expr::Path(p) if is_partial(&p.path)).then_some(())).is_empty()
 }

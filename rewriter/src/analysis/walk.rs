@@ -13,7 +13,7 @@ pub use anabranch_lang::ir::summary::{Form, Mention, body_mentions, mentions, ti
 /// The aggregate that forms the whole expression, if any.
 pub fn aggregate(expr: &Expr) -> Option<&Aggregate> {
     match &expr.holes[..] {
-        [Hole::Aggregate(a)] if expr.tokens.0.to_string() == "__hole0" => Some(a),
+        [Hole::Aggregate(a)] if expr.tokens.stream().to_string() == "__hole0" => Some(a),
         _ => None,
     }
 }

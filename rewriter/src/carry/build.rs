@@ -136,7 +136,7 @@ impl Row {
     fn of(p: &Protocol, rel: RelId, names: &Names) -> Row {
         let columns = &p.relation(rel).columns;
         let (names, types) =
-            (names.columns(columns), || columns.iter().map(|column| column.ty.0.to_string()));
+            (names.columns(columns), || columns.iter().map(|column| column.ty.stream().to_string()));
         let typed = Vec::from_iter(names.iter().zip(types()).map(|(name, ty)| format!("{name}: {ty}")));
         Row {
             columns: format!("({})", typed.join(", ")),
@@ -251,7 +251,7 @@ impl Builder<'_> {
         let called = self.names.stem(&format!("{input}_carry"));
         let [same, sending, arrived, k] =
             ["same", "sending", "arrived", "key"].map(|name| self.names.fresh(&format!("{input}_{name}")));
-        let (role, key_type) = (&self.role, &self.carried.key_type.0);
+        let (role, key_type) = (&self.role, &self.carried.key_type.stream());
         let (mut lookups, mut types, mut moved) = (Vec::new(), Vec::new(), Vec::new());
         for table in &visit.tables {
             let Row { columns, names, fact, ty } = Row::of(&self.out, *table, &self.names);

@@ -156,7 +156,7 @@ impl<'p> Flow<'p> {
                 }
                 Literal::Let(pattern, e) if is_it(pattern) => found.extend(self.expr(&body[..at], e)),
                 Literal::For(pattern, e) if is_it(pattern) => {
-                    if let Ok(syn::Expr::Array(items)) = syn::parse2(e.tokens.0.clone()) {
+                    if let Some(syn::Expr::Array(items)) = e.tokens.expr() {
                         let each = items.elems.iter().map(|item| self.chosen(&body[..at], e, item));
                         found.extend(each.reduce(union).flatten());
                     }
@@ -170,7 +170,7 @@ impl<'p> Flow<'p> {
     fn expr(&self, body: &[Literal], e: &Expr) -> Sources {
         match &e.var {
             Some(name) => self.variable(body, name),
-            None => self.chosen(body, e, &syn::parse2(e.tokens.0.clone()).ok()?),
+            None => self.chosen(body, e, e.tokens.expr()?),
         }
     }
 

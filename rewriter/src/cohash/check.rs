@@ -377,11 +377,11 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
             continue;
         }
         // A branch may skip it. An arithmetic error in the rule or its block may also spare the original a panic.
-        let branching = |e: &Expr| rust::fails(e).is_some() && branches(&e.tokens.0);
+        let branching = |e: &Expr| rust::fails(e).is_some() && branches(e.tokens.stream());
         let skipped =
             rust::may_panic_itself(e) || crate::analysis::walk::exprs(rule).into_iter().any(branching);
         // `(k, 1 / j).0` counts as equal to `k`, so rules that never divide would rely on it.
-        if always(rule, rel) && !skipped && !rust::selects_tuple_field(&e.tokens.0) {
+        if always(rule, rel) && !skipped && !rust::selects_tuple_field(e.tokens.stream()) {
             return Ok(());
         }
         guarded.get_or_insert(rule.place);

@@ -32,12 +32,12 @@ impl Source<'_> {
         names: &[(&str, Term)],
     ) -> Option<Expr> {
         // `routing::typed` gives a bare number its suffix.
-        let is_right = |e: syn::Expr| {
+        let is_right = |e: &syn::Expr| {
             needs_no_types(&e)
                 || syn::parse2::<syn::LitInt>(e.to_token_stream())
                     .is_ok_and(|n| n.base10_parse::<u64>().is_ok())
         };
-        if routing.var.is_some() || syn::parse2(routing.tokens.0.clone()).is_ok_and(is_right) {
+        if routing.var.is_some() || routing.tokens.expr().is_some_and(is_right) {
             return Some(routing.clone());
         }
         if needs_request(&self.routing) && closure.has_constant_variable(self.key, names) {
@@ -60,7 +60,7 @@ impl Source<'_> {
             {
                 return None;
             }
-            is_changed |= Tokens(typed.clone()) != Tokens(value.to_token_stream());
+            is_changed |= Tokens::new(typed.clone()) != Tokens::new(value.to_token_stream());
             let is_operand = !matches!(
                 value,
                 syn::Expr::Binary(_) | syn::Expr::Unary(_) | syn::Expr::Cast(_) | syn::Expr::Reference(_)
@@ -70,7 +70,7 @@ impl Source<'_> {
         if !is_changed {
             return Some(routing.clone());
         }
-        let tokens = substitute_all(&written.tokens.0, &values).filter(|_| is_complete)?;
+        let tokens = substitute_all(written.tokens.stream(), &values).filter(|_| is_complete)?;
         let mentioned = |name: &String| values.values().any(|value| mentions(value, name));
         let vars = names.iter().map(|(name, _)| name.to_string()).filter(mentioned).collect();
         Some(Expr { vars, ..closed(&tokens.to_string())? })

@@ -294,7 +294,7 @@ fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
         let first = inputs.find(|r| !routable(r).is_empty());
         let finest = first.and_then(|r| {
             let columns = routable(r).into_iter().map(|c| &r.columns[c]);
-            columns.min_by_key(|c| rank(p, &c.ty.0.to_string()))
+            columns.min_by_key(|c| rank(p, &c.ty.stream().to_string()))
         });
         names.extend(finest.map(|c| c.name.clone()));
     }
@@ -411,7 +411,7 @@ fn coarseness(p: &Protocol, c: &Candidate) -> (usize, bool) {
         let Routing::By(e) = routing else { return None };
         let columns = &p.relation(*rel).columns;
         let ranks = e.vars.iter().filter_map(|v| columns.iter().find(|c| c.name == *v));
-        ranks.map(|c| rank(p, &c.ty.0.to_string())).min()
+        ranks.map(|c| rank(p, &c.ty.stream().to_string())).min()
     };
     let worst = c.routings.0.iter().filter_map(|(rel, routing)| of(rel, routing)).max().unwrap_or(0);
     (worst, !c.key.starts_with('('))

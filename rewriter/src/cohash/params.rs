@@ -23,7 +23,8 @@ struct Fixed<'p> {
 impl<'p> Fixed<'p> {
     fn of(param: &'p Param) -> Option<Fixed<'p>> {
         let Some(Constant::Rust(default)) = &param.default else { return None };
-        let (number, ty) = (syn::parse2::<syn::LitInt>(default.0.clone()).ok()?, param.ty.0.to_string());
+        let (number, ty) =
+            (syn::parse2::<syn::LitInt>(default.stream().clone()).ok()?, param.ty.stream().to_string());
         let value = format!("{}{ty}", number.base10_digits()).parse().ok();
         Some(Fixed { param, value: value.filter(|_| INTEGERS.contains(&&*ty))? })
     }
@@ -61,7 +62,7 @@ fn is_operand(trees: &[TokenTree], index: usize) -> bool {
 
 impl VisitMut for Fixed<'_> {
     fn expr(&mut self, e: &mut Expr) {
-        e.tokens.0 = self.replace(&e.tokens.0);
+        e.tokens = anabranch_lang::ir::Tokens::new(self.replace(e.tokens.stream()));
         self.walk_expr(e);
     }
 }
@@ -71,7 +72,7 @@ fn operands(p: &Protocol, role: RoleId) -> impl Iterator<Item = Fixed<'_>> {
     p.params.iter().filter_map(Fixed::of).filter(move |fixed| {
         let mut found = false;
         for e in p.rules_of(role).flat_map(|(_, rule)| crate::analysis::walk::exprs(rule)) {
-            crate::analysis::rust::each(e, &mut |e| found |= fixed.occurs_in(&e.tokens.0));
+            crate::analysis::rust::each(e, &mut |e| found |= fixed.occurs_in(e.tokens.stream()));
         }
         found
     })

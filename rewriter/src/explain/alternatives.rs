@@ -63,7 +63,7 @@ fn instances(p: &Protocol, role: RoleId) -> Option<Alternative> {
     }
     for rule in &p.rules {
         let Head::Send { rel, to, .. } = &rule.head else { continue };
-        let to_text = spaced(&to.tokens.0);
+        let to_text = spaced(to.tokens.stream());
         let selects = !to.vars.is_empty()
             && ["of", "at"].iter().any(|method| calls_method(to.tokens.stream(), name, method));
         let text = format!("`{}` to `{to_text}`", p.relation(*rel).name);

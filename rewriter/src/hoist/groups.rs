@@ -54,7 +54,9 @@ fn determined(p: &Protocol, body: &[Literal], mut known: BTreeSet<String>) -> BT
 /// Whether an expression adds a number to a variable or subtracts one, so that its result determines the variable.
 fn is_offset(e: &Expr) -> bool {
     use syn::Expr::{Lit, Path};
-    let Ok(syn::ExprBinary { left, op, right, .. }) = syn::parse2(e.tokens.0.clone()) else { return false };
+    let Some(syn::Expr::Binary(syn::ExprBinary { left, op, right, .. })) = e.tokens.expr() else {
+        return false;
+    };
     let is_sum = matches!(op, syn::BinOp::Add(_) | syn::BinOp::Sub(_));
-    e.holes.is_empty() && is_sum && matches!((*left, *right), (Path(_), Lit(_)) | (Lit(_), Path(_)))
+    e.holes.is_empty() && is_sum && matches!((&**left, &**right), (Path(_), Lit(_)) | (Lit(_), Path(_)))
 }

@@ -30,7 +30,7 @@ fn symbol(tokens: &impl ToTokens) -> Symbol {
 
 /// A type without aliases and paths, and with one word for all addresses.
 fn plain_type(p: &Protocol, ty: &Tokens) -> String {
-    expanded(p, ty.0.clone(), &[])
+    expanded(p, ty.stream().clone(), &[])
 }
 
 /// `within` has the aliases that are being expanded, since an alias may have the same name as its target:
@@ -46,7 +46,7 @@ fn expanded(p: &Protocol, ty: TokenStream, within: &[&str]) -> String {
             }
             TokenTree::Ident(name) => words.push(match p.aliases.iter().find(|alias| name == alias.name) {
                 Some(alias) if !within.contains(&alias.name.as_str()) => {
-                    expanded(p, alias.ty.0.clone(), &[within, &[alias.name.as_str()]].concat())
+                    expanded(p, alias.ty.stream().clone(), &[within, &[alias.name.as_str()]].concat())
                 }
                 _ if p.roles.iter().any(|role| name == role.name) => "address".into(),
                 _ => name.to_string(),
@@ -197,9 +197,9 @@ impl Closure<'_> {
             let term = self.hole(e, i, hole);
             names.insert(format!("__hole{i}"), term);
         }
-        match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
-            Ok(parsed) => self.rust(&parsed, &names),
-            Err(_) => self.unknown(),
+        match e.tokens.expr() {
+            Some(parsed) => self.rust(&parsed, &names),
+            None => self.unknown(),
         }
     }
 
@@ -251,7 +251,7 @@ impl Closure<'_> {
 
     /// Adds the equations that a condition implies.
     pub(super) fn equations(&mut self, e: &Expr) {
-        let Ok(parsed) = syn::parse2::<syn::Expr>(e.tokens.0.clone()) else { return };
+        let Some(parsed) = e.tokens.expr() else { return };
         if !e.holes.is_empty() {
             return;
         }
@@ -469,7 +469,7 @@ impl Closure<'_> {
             }
             Pattern::Nested(n) => {
                 let vars: Names = n.vars.iter().map(|v| (v.name.clone(), self.variable(&v.name))).collect();
-                if let Ok(parsed) = syn::Pat::parse_multi.parse2(n.tokens.0.clone()) {
+                if let Ok(parsed) = syn::Pat::parse_multi.parse2(n.tokens.stream().clone()) {
                     self.pattern(&parsed, value, &vars);
                 }
             }

@@ -111,7 +111,10 @@ pub(super) fn check(c: &DividedRole<'_>) -> Result<Vec<Assumption>, Violation> {
             .relations
             .iter()
             .filter(|r| r.role == Some(c.role) && matches!(r.kind, RelationKind::Request(_)));
-        if asked.flat_map(|r| &r.columns[1..]).any(|column| holds(p, column.ty.0.clone()) == Holds::Unknown) {
+        if asked
+            .flat_map(|r| &r.columns[1..])
+            .any(|column| holds(p, column.ty.stream().clone()) == Holds::Unknown)
+        {
             out.push(Assumption::Other("the program's own types carry no `Req` inside requests".into()));
         }
     }
@@ -177,7 +180,7 @@ fn is_local(c: &DividedRole<'_>, id: RuleId) -> bool {
     if c.runs.values().any(|run| *run != Run { node: Node::Partition, ticks: Ticks::Own }) {
         return false;
     }
-    let may = |rel: RelId, i: usize| holds(p, p.relation(rel).columns[i].ty.0.clone());
+    let may = |rel: RelId, i: usize| holds(p, p.relation(rel).columns[i].ty.stream().clone());
     let mut foreign = Seen::new();
     for (rel, relation) in (0..).map(RelId).zip(&p.relations).filter(|(_, r)| is_input(r) || r.replicated) {
         let asked = matches!(relation.kind, RelationKind::Request(_)) || relation.call == Some(Call::Gone);
@@ -255,7 +258,7 @@ fn holds(p: &Protocol, ty: TokenStream) -> Holds {
     let of = |token| match token {
         TokenTree::Ident(name) if name == "Req" => Holds::Req,
         TokenTree::Ident(name) => match p.aliases.iter().find(|alias| name == alias.name) {
-            Some(alias) => holds(p, alias.ty.0.clone()),
+            Some(alias) => holds(p, alias.ty.stream().clone()),
             None if is_builtin(p, &name.to_string()) || p.roles.iter().any(|r| name == r.name) => Holds::None,
             None => Holds::Unknown,
         },
@@ -331,7 +334,7 @@ fn alike(a: &Rule, b: &Rule) -> bool {
         };
         let constant = |e: &&Expr| e.vars.is_empty() && e.holes.is_empty() && !of_node(e);
         let (_, columns) = answer(r)?;
-        columns.iter().all(constant).then(|| columns.iter().map(|e| e.tokens.0.to_string()).collect())
+        columns.iter().all(constant).then(|| columns.iter().map(|e| e.tokens.stream().to_string()).collect())
     };
     std::mem::discriminant(&a.head) == std::mem::discriminant(&b.head)
         && !matches!(a.head, Head::Redirect { .. })
@@ -436,7 +439,7 @@ pub(super) fn exceptions(c: &DividedRole<'_>) -> Vec<(&'static str, &'static str
 
 /// Whether a type is known to contain a `Req`.
 pub(crate) fn has_req(p: &Protocol, ty: &Tokens) -> bool {
-    holds(p, ty.0.clone()) == Holds::Req
+    holds(p, ty.stream().clone()) == Holds::Req
 }
 
 struct Search<'p> {
@@ -486,7 +489,8 @@ impl Search<'_> {
         let sent = p.relation(rel).kind == RelationKind::Message;
         // The first response to another request would reveal when the message arrived.
         let mut columns = p.relation(rel).columns.iter().enumerate();
-        let alone = columns.all(|(i, other)| i == column || holds(p, other.ty.0.clone()) == Holds::None);
+        let alone =
+            columns.all(|(i, other)| i == column || holds(p, other.ty.stream().clone()) == Holds::None);
         let event = sent && alone && self.maps && only_mapped(p, rel, &mut BTreeSet::new())
             || p.relation(rel).kind == RelationKind::Event;
         if !event || !self.seen.insert((rel, column)) {
@@ -536,7 +540,7 @@ fn one_of(e: &Expr) -> Option<&String> {
     match walk::aggregate(e) {
         Some(a)
             if matches!(a.function, AggregateFn::Choose | AggregateFn::Min | AggregateFn::Max)
-                && e.tokens.0.to_string() == "__hole0" =>
+                && e.tokens.stream().to_string() == "__hole0" =>
         {
             a.args[0].var.as_ref()
         }

@@ -118,7 +118,7 @@ fn choice_type(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
     let bound = rule.body.iter().find_map(|literal| match literal {
         Literal::Atom(a) if !a.negated => {
             let column = a.args.iter().position(chosen)?;
-            Some(p.relation(a.rel).columns[column].ty.0.to_string())
+            Some(p.relation(a.rel).columns[column].ty.stream().to_string())
         }
         _ => None,
     });
@@ -219,7 +219,7 @@ pub(crate) fn counts_partitions(p: &Protocol, role: anabranch_lang::ir::RoleId) 
     let name = &p.role(role).name;
     let asks = |e: &Expr, own: bool| {
         let mut found = None;
-        each(e, &mut |e| found = found.take().or_else(|| partitions(e.tokens.0.clone(), name, own)));
+        each(e, &mut |e| found = found.take().or_else(|| partitions(e.tokens.stream().clone(), name, own)));
         found.map(|what| (what, e.place))
     };
     let rules = p.rules.iter().flat_map(|r| walk::exprs(r).into_iter().map(move |e| (e, r.role == role)));

@@ -722,8 +722,7 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Vio
         let is_untyped_literal = |literal: &Literal| {
             let (Literal::Let(pattern, e) | Literal::For(pattern, e)) = literal else { return None };
             let is_inferred = || {
-                has_bare_number(&e.tokens.0)
-                    || syn::parse2(e.tokens.0.clone()).is_ok_and(|e| crate::keys::takes_its_type(&e))
+                has_bare_number(e.tokens.stream()) || e.tokens.expr().is_some_and(crate::keys::takes_its_type)
             };
             let is_open = |name: &String| {
                 alone.get(name).map_or_else(is_inferred, |inferred| inferred.known == Known::Guessed)

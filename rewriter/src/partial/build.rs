@@ -127,7 +127,7 @@ fn atom(rel: RelId, version: Version, args: Vec<Pattern>) -> Literal {
 
 /// Columns as the argument of a module.
 fn row(columns: &[Column]) -> String {
-    let one = |c: &Column| format!("{}: {}", c.name, c.ty.0);
+    let one = |c: &Column| format!("{}: {}", c.name, c.ty.stream());
     format!("({})", columns.iter().map(one).collect::<Vec<_>>().join(", "))
 }
 
@@ -463,8 +463,8 @@ impl<'d> Builder<'d> {
     /// Moves each rule to its node, and makes it read that node's relations.
     fn rules(&mut self) {
         let number = &self.names.number;
-        let name = Tokens::name(number).0;
-        let positive = Expr { tokens: Tokens(quote!(#name > 0)), var: None, ..variable(number) };
+        let name = Tokens::name(number).stream().clone();
+        let positive = Expr { tokens: Tokens::new(quote!(#name > 0)), var: None, ..variable(number) };
         let stepping = [atom(self.applied, Version::Now, vec![bind(number)]), Literal::If(positive)];
         for (id, kind) in self.d.placements.clone() {
             let rule = &mut self.out.rules[id.index()];
@@ -687,8 +687,9 @@ impl<'d> Builder<'d> {
 }
 
 /// The aggregate that combines the shares of a column.
-fn combined(share: &Expr, combination: Combination, Tokens(ty): &Tokens) -> Expr {
-    let (name, hole) = (&share.tokens.0, quote!(__hole0));
+fn combined(share: &Expr, combination: Combination, ty: &Tokens) -> Expr {
+    let ty = ty.stream();
+    let (name, hole) = (share.tokens.stream(), quote!(__hole0));
     let (function, share_tokens, tokens) = match combination {
         Combination::Max => (AggregateFn::Max, quote!(#name), hole),
         Combination::Min => (AggregateFn::Min, quote!(#name), hole),
@@ -698,9 +699,9 @@ fn combined(share: &Expr, combination: Combination, Tokens(ty): &Tokens) -> Expr
             (AggregateFn::Sum, quote!(#name as i128), quote!(#hole.min(#ty::MAX as i128) as #ty))
         }
     };
-    let args = vec![Expr { tokens: Tokens(share_tokens), var: None, ..share.clone() }];
+    let args = vec![Expr { tokens: Tokens::new(share_tokens), var: None, ..share.clone() }];
     let holes = vec![Hole::Aggregate(Aggregate { function, args, over: Vec::new(), place: share.place })];
-    Expr { tokens: Tokens(tokens), holes, ..Expr::me(share.place) }
+    Expr { tokens: Tokens::new(tokens), holes, ..Expr::me(share.place) }
 }
 
 /// Makes look-ups in aggregates read the combined result of the step in the variable `number`.

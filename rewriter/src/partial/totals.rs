@@ -79,8 +79,9 @@ impl Write {
 
 /// The type of a variable, if it is an integer.
 pub fn integer(p: &Protocol, variable: &Relation) -> Option<String> {
-    let name = variable.columns[0].ty.0.to_string();
-    let name = p.aliases.iter().find(|alias| alias.name == name).map_or(name, |alias| alias.ty.0.to_string());
+    let name = variable.columns[0].ty.stream().to_string();
+    let name =
+        p.aliases.iter().find(|alias| alias.name == name).map_or(name, |alias| alias.ty.stream().to_string());
     INTEGERS.contains(&&*name).then_some(name)
 }
 
@@ -110,14 +111,14 @@ fn operation(rule: &Rule, value: &Expr, variable: &str, is_signed: bool) -> Opti
             other => other.to_token_stream().to_string() == variable,
         }
     }
-    let text = value.tokens.0.to_string();
+    let text = value.tokens.stream().to_string();
     let in_text = words(&text).filter(|word| *word == variable).count();
     let in_head =
         head_exprs(&rule.head).into_iter().flat_map(expr_vars).filter(|name| name == variable).count();
     let is_alone = (in_text, in_head) == (1, 1)
         && body_vars(&rule.body).iter().filter(|bound| bound.name == variable).count() == 1
         && nested_body_exprs(&rule.body).iter().all(|e| e.vars.iter().all(|name| name != variable));
-    let value = syn::parse2(value.tokens.0.clone()).ok().filter(|_| is_alone)?;
+    let value = value.tokens.expr().filter(|_| is_alone)?;
     [Sum, WrappingSum, SaturatingSum, Max, Min]
         .into_iter()
         .find(|expected| has_term(&value, *expected, variable, is_signed))
@@ -139,7 +140,8 @@ pub fn accumulated(p: &Protocol, rel: RelId) -> Option<Combination> {
         .find_map(|write| if let Write::Adds(function) = write { Some(*function) } else { None })?;
     // Partitions subtract the initial value from what they have stored, so it must be the same after a restart.
     let is_param = |word: &str| p.params.iter().any(|param| param.name == word);
-    let varies = initial(p.relation(rel)).is_some_and(|e| words(&e.tokens.0.to_string()).any(is_param));
+    let varies =
+        initial(p.relation(rel)).is_some_and(|e| words(&e.tokens.stream().to_string()).any(is_param));
     let agree = writes.iter().all(|write| [Write::Resets, Write::Adds(function)].contains(write));
     (agree && !(varies && p.relation(rel).durable)).then_some(function)
 }
@@ -152,17 +154,18 @@ pub fn is_sum(p: &Protocol, rel: RelId) -> bool {
 /// The initial value of a variable, unless it is 0. Every partition starts with it, but only the first may count it into a sum.
 pub fn initial(relation: &Relation) -> Option<&Expr> {
     let RelationKind::Var(Some(value)) = &relation.kind else { return None };
-    (value.tokens.0.to_string() != "0").then_some(value)
+    (value.tokens.stream().to_string() != "0").then_some(value)
 }
 
 /// The value that a partition writes to reset a sum: the new value in the first partition, and the initial value in the
 /// others.
 pub fn reset(relation: &Relation, value: &Expr) -> Expr {
-    let (new, initial) = (&value.tokens.0, initial(relation).map_or(quote!(0), |e| e.tokens.0.clone()));
+    let (new, initial) =
+        (value.tokens.stream(), initial(relation).map_or(quote!(0), |e| e.tokens.stream().clone()));
     match new.to_string() == initial.to_string() {
         true => value.clone(),
         false => Expr {
-            tokens: Tokens(quote!(if partition == 0 { #new } else { #initial })),
+            tokens: Tokens::new(quote!(if partition == 0 { #new } else { #initial })),
             var: None,
             ..value.clone()
         },

@@ -71,7 +71,7 @@ impl<'a> Columns<'a> {
         if let Some(values) = sampled.and_then(|input| input.columns.get(i)) {
             return Some(*values);
         }
-        let ty = relation.columns[i].ty.0.to_string();
+        let ty = relation.columns[i].ty.stream().to_string();
         if ty == "bool" || p.roles.iter().any(|role| role.name == ty) {
             return Some(Values { commonest: 1.0, bytes: 1.0 });
         }

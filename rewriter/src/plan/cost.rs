@@ -321,7 +321,7 @@ fn call_texts(p: &Protocol) -> Vec<Vec<String>> {
             rule.on.filter(|(block, _)| !blocks.insert((rule.role, *block))).map_or(0, |(_, prefix)| prefix);
         let exprs = walk::body_exprs(&rule.body[shared..]).into_iter();
         let exprs = exprs.chain(anabranch_lang::ir::query::head_exprs(&rule.head));
-        exprs.filter(|e| calls(e) > 0).map(|e| e.tokens.0.to_string()).collect()
+        exprs.filter(|e| calls(e) > 0).map(|e| e.tokens.stream().to_string()).collect()
     };
     p.rules.iter().map(of_rule).collect()
 }

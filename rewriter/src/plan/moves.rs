@@ -343,7 +343,7 @@ impl<'a> Moves<'a> {
             let has = |rel: RelId, column: &str| over_columns(p.relation(rel), column).is_some();
             let shares_argument = |rel: RelId| {
                 let keyed = inputs(p, role).filter(|other| routing(*other).is_some());
-                let is_role = |c: &Column| p.roles.iter().any(|role| c.ty.0.to_string() == role.name);
+                let is_role = |c: &Column| p.roles.iter().any(|role| c.ty.stream().to_string() == role.name);
                 keyed
                     .flat_map(|other| &p.relation(other).columns)
                     .any(|c| c.name != "req" && !is_role(c) && has(rel, &c.name))

@@ -375,7 +375,7 @@ impl<'a> Search<'a> {
         for (rule, _) in p.rules.iter().zip(&state.load.firings).filter(|(_, firings)| **firings > 0.01) {
             let Head::Send { rel, to, .. } = &rule.head else { continue };
             let Some(receiver) = p.relation(*rel).role else { continue };
-            let is_local = to.tokens.0.to_string() == "me";
+            let is_local = to.tokens.stream().to_string() == "me";
             for (one, other) in [(rule.role, receiver), (receiver, rule.role)] {
                 let known: &mut u32 = peers[one.index()].entry(other.index()).or_default();
                 *known = (*known).max(if is_local { 1 } else { instances(other) });

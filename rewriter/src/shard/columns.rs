@@ -19,7 +19,7 @@ pub(super) fn have_distinct_ids(p: &Protocol, keys: &[(RelId, usize)]) -> Result
     {
         let is_distinct = |i: usize| {
             // An option or a list may be empty in two shards.
-            let ty = plain(p, &call.columns[i].ty.0);
+            let ty = plain(p, call.columns[i].ty.stream());
             let has_id = !ty.contains(['<', '['])
                 && ty.split(['(', ',', ')']).any(|part| part == "Req" || part == "Id");
             has_id || holding.contains(&(id, i))

@@ -54,7 +54,7 @@ pub fn candidates(p: &Protocol) -> Vec<ShardKey> {
     let is_command = |c: &Column| {
         machines
             .iter()
-            .any(|key| matches!(key, Key::Command { command, .. } if *command == plain(p, &c.ty.0)))
+            .any(|key| matches!(key, Key::Command { command, .. } if *command == plain(p, c.ty.stream())))
     };
     // A request that uses the rows of a second key does not commute with the requests for that key.
     let has_twin = |c: &Column| {
@@ -163,7 +163,7 @@ impl Key {
         for (id, request) in requests {
             let has_key = |i: &usize| match self {
                 Key::Column(name) => request.columns[*i].name == *name,
-                Key::Command { command, .. } => plain(p, &request.columns[*i].ty.0) == *command,
+                Key::Command { command, .. } => plain(p, &request.columns[*i].ty.stream()) == *command,
             };
             let [column] = Vec::from_iter((1..request.columns.len()).filter(has_key))[..] else {
                 let (name, what) = (&request.name, self.argument());
@@ -172,7 +172,7 @@ impl Key {
             };
             let own = &request.columns[column];
             if let Some(first) = found.first().map(|(rel, i)| &p.relation(*rel).columns[*i])
-                && plain(p, &first.ty.0) != plain(p, &own.ty.0)
+                && plain(p, first.ty.stream()) != plain(p, own.ty.stream())
             {
                 return Err(Violation::new(
                     "keyed",
@@ -203,11 +203,11 @@ impl Key {
     pub fn expression(&self, column: &Column) -> Expr {
         let variable = Expr::variable(&column.name, column.place);
         let Key::Command { machine, .. } = self else { return variable };
-        let (ty, command): (TokenStream, _) = (machine.parse().unwrap_or_default(), &variable.tokens.0);
+        let (ty, command): (TokenStream, _) = (machine.parse().unwrap_or_default(), variable.tokens.stream());
         let call = quote!(anabranch::core::machine::key::<#ty>(&#command));
         // A comma would end the routing.
         let tokens = if rust::has_punct(&ty, ',') { quote!((#call)) } else { call };
-        Expr { tokens: Tokens(tokens), var: None, ..variable }
+        Expr { tokens: Tokens::new(tokens), var: None, ..variable }
     }
 }
 

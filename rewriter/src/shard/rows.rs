@@ -22,9 +22,11 @@ pub(super) fn routings(p: &Protocol, keys: &[(RelId, usize)]) -> Vec<(RelId, Rou
         let Some(key) = key.filter(|_| fed.contains(&id)) else { return Some((id, Routing::All)) };
         let width = table.key.unwrap_or(table.columns.len());
         // Dropping rows by a value column would leave holes in a table that is numbered, such as a log.
-        let is_by_id = table.columns[..width].iter().any(|c| ["Req", "Id"].contains(&&*plain(p, &c.ty.0)));
+        let is_by_id =
+            table.columns[..width].iter().any(|c| ["Req", "Id"].contains(&&*plain(p, c.ty.stream())));
         let (_, column) = table.columns.iter().enumerate().find(|(at, column)| {
-            let is_named = column.name == key.name && plain(p, &column.ty.0) == plain(p, &key.ty.0);
+            let is_named =
+                column.name == key.name && plain(p, column.ty.stream()) == plain(p, key.ty.stream());
             match *at < width {
                 true => (is_named || holding.contains(&(id, *at))) && !is_read_across_keys(p, id, *at),
                 false => is_by_id && holding.contains(&(id, *at)),

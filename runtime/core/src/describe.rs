@@ -18,8 +18,12 @@ pub fn columns(columns: Columns) -> Vec<(&'static str, Schema)> {
 
 /// Describes messages or durable events. Each comes with its declaration.
 pub fn messages(all: &[(Relation, &'static str)]) -> Vec<MessageInfo> {
-    let info = |&((name, tag, role, of), declaration): &(Relation, &'static str)| {
-        MessageInfo { name, declaration, tag, role, columns: columns(of) }
+    let info = |&((name, tag, role, of), declaration): &(Relation, &'static str)| MessageInfo {
+        name,
+        declaration,
+        tag,
+        role,
+        columns: columns(of),
     };
     all.iter().map(info).collect()
 }

@@ -438,7 +438,7 @@ impl Protocol for Customized {
 
 /// The number of shards of a deployment; 1 unless the protocol [is sharded](Descriptor::is_sharded).
 pub fn shards(protocol: &dyn Protocol, layout: &Layout) -> u32 {
-    layout.roles.first().filter(|_| protocol.is_sharded()).map_or(1, |role| role.partitions.max(1))
+    layout.roles.first().filter(|_| protocol.is_sharded).map_or(1, |role| role.partitions.max(1))
 }
 
 /// The shard of a node. Every instance has one node in each shard, and they are numbered consecutively.
@@ -479,7 +479,8 @@ mod fate {
 
     #[test]
     fn groups_are_the_parts_and_partitions_of_an_instance() {
-        let role = |whole, shares_fate| RoleInfo { whole, partitioned: true, shares_fate, ..RoleInfo::default() };
+        let role =
+            |whole, shares_fate| RoleInfo { whole, partitioned: true, shares_fate, ..RoleInfo::default() };
         let roles = [role(None, true), role(None, false), role(Some(0), true), role(Some(0), false)];
         let mut layout = Layout::of(&[2, 3, 2, 2]);
         layout.roles[2].partitions = 2;

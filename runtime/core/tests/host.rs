@@ -205,7 +205,7 @@ fn contradictory_stream_positions_force_a_restart() {
     let (mut near, far) = pipe();
     let hello = Hello {
         deployment: 0,
-        version: Version { fingerprint: town.protocol.fingerprint(), ..Version::default() },
+        version: Version { fingerprint: town.protocol.fingerprint, ..Version::default() },
         layout: layout_hash(&town.layout),
         durability: 0,
         at: 0,

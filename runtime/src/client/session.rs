@@ -122,7 +122,7 @@ impl Client {
 
     async fn connected(protocol: &dyn Protocol, core: Core<Tokio>) -> Result<Client, ConnectError> {
         let (ready, connected) = oneshot::channel();
-        let client = Client::begin(core, Arc::new(protocol.requests()), TIMEOUT, Some(ready));
+        let client = Client::begin(core, Arc::new(protocol.requests.clone()), TIMEOUT, Some(ready));
         connected.await.expect("the task answers before it ends")?;
         Ok(client)
     }

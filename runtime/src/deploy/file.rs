@@ -65,9 +65,8 @@ impl DeploymentFile {
     pub fn resolve(&self, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
         // Stop here if the file is for another protocol: any further errors would mislead.
         self.check(|parser, top| {
-            if let Some(other) = self.protocol_name().filter(|name| *name != protocol.name()) {
-                let message =
-                    format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name());
+            if let Some(other) = self.protocol_name().filter(|name| *name != protocol.name) {
+                let message = format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name);
                 let help = format!("a program that uses it needs the module `{other}`");
                 parser.error(top.get("protocol").and_then(Item::span), message, Some(help));
             }
@@ -147,7 +146,7 @@ impl Parser<'_> {
         match top.get("protocol") {
             Some(name) => _ = self.string(name),
             None => {
-                let help = format!("add `protocol = \"{}\"`", protocol.name());
+                let help = format!("add `protocol = \"{}\"`", protocol.name);
                 self.error(None, "the protocol is not named", Some(help));
             }
         }
@@ -183,7 +182,7 @@ impl Parser<'_> {
         let traces = self.traces(top, base);
         let deployment = Deployment {
             name: name.to_string(),
-            protocol: protocol.name().to_string(),
+            protocol: protocol.name.to_string(),
             file: Some(path.to_path_buf()),
             roles,
             params,
@@ -234,18 +233,18 @@ impl Parser<'_> {
     }
 
     fn roles(&mut self, top: Table<'_>, protocol: &dyn Protocol) -> Vec<RoleDeployment> {
-        let names = protocol.roles();
+        let names = protocol.roles;
         let given = match top.get("roles") {
             Some(found) => self.table(found),
             None => None,
         };
         if let Some(given) = given {
             for (name, _) in entries(given).filter(|(name, _)| !names.contains(&name.get())) {
-                let help = format!("{} has the roles {}", protocol.name(), list(names));
+                let help = format!("{} has the roles {}", protocol.name, list(names));
                 self.error(name.span(), format!("there is no role `{}`", name.get()), Some(help));
             }
         }
-        let infos = protocol.role_infos();
+        let infos = protocol.role_infos;
         let empty = |&name: &&str| RoleDeployment {
             name: name.into(),
             instances: 1,
@@ -424,7 +423,7 @@ impl Parser<'_> {
         top: Table<'_>,
         protocol: &dyn Protocol,
     ) -> BTreeMap<String, anabranch_core::value::Value> {
-        let infos = protocol.params();
+        let infos = protocol.params.clone();
         let mut params = BTreeMap::new();
         let given = match top.get("params") {
             Some(found) => self.table(found),
@@ -584,7 +583,7 @@ impl Parser<'_> {
         let file = text.strip_prefix("log://").filter(|file| !file.is_empty());
         let problem = match file {
             None => format!("{text:?} is no storage"),
-            Some(_) if ["log", "log_sharded"].contains(&protocol.name()) => {
+            Some(_) if ["log", "log_sharded"].contains(&protocol.name) => {
                 "the log service keeps its own data directories on local disks, not in another log service"
                     .to_string()
             }

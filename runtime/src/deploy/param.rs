@@ -40,13 +40,13 @@ pub(super) fn exceeds_toml_integer(text: &str) -> bool {
 
 /// The parameter with this name.
 pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, ParamError> {
-    let infos = protocol.params();
+    let infos = protocol.params.clone();
     let names: Vec<&str> = infos.iter().map(|info| info.name).collect();
     infos.into_iter().find(|info| info.name == name).ok_or_else(|| ParamError {
         message: format!("there is no param `{name}`"),
         help: Some(match names.is_empty() {
-            true => format!("{} has no params", protocol.name()),
-            false => format!("{} has the params {}", protocol.name(), super::file::list(&names)),
+            true => format!("{} has no params", protocol.name),
+            false => format!("{} has the params {}", protocol.name, super::file::list(&names)),
         }),
     })
 }

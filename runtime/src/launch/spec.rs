@@ -54,7 +54,7 @@ impl Spec {
         monitor: Option<SocketAddr>,
     ) -> Spec {
         let mut params = BTreeMap::new();
-        for info in protocol.params() {
+        for info in protocol.params.clone() {
             let Some(value) = deployment.params.get(info.name) else { continue };
             let mut bytes = Vec::new();
             let fits = info.schema.encode(value, &mut bytes);
@@ -97,7 +97,7 @@ impl Spec {
 
     /// The inverse of [`Spec::new`]. Returns `None` if the spec does not match the protocol.
     pub fn deployment(&self, protocol: &dyn Protocol) -> Option<Deployment> {
-        if self.roles.len() != protocol.roles().len() {
+        if self.roles.len() != protocol.roles.len() {
             return None;
         }
         let role = |(name, role): (&&str, &Role)| {
@@ -105,7 +105,7 @@ impl Spec {
             RoleDeployment { name: name.to_string(), instances, partitions, addresses, durability, spare }
         };
         let mut params = BTreeMap::new();
-        for info in protocol.params() {
+        for info in protocol.params.clone() {
             if let Some(bytes) = self.params.get(info.name) {
                 params.insert(info.name.to_string(), info.schema.decode(&mut Reader::new(bytes)).ok()?);
             }
@@ -116,7 +116,7 @@ impl Spec {
             name: self.name.clone(),
             protocol: self.protocol.clone(),
             file: None,
-            roles: protocol.roles().iter().zip(&self.roles).map(role).collect(),
+            roles: protocol.roles.iter().zip(&self.roles).map(role).collect(),
             params,
             durability: self.durability,
             data_dir: self.data_dir.clone(),

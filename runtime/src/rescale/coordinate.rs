@@ -158,7 +158,7 @@ impl<'a> Rescaling<'a> {
 
     fn id(&self) -> String {
         let (protocol, layout) = (self.protocol, layout_hash(&self.deployment.layout()));
-        format!("{} to {} {:016x} {layout:016x}", self.from, protocol.name(), protocol.fingerprint())
+        format!("{} to {} {:016x} {layout:016x}", self.from, protocol.name, protocol.fingerprint)
     }
 
     /// Runs a step on all hosts at once.

@@ -7,7 +7,6 @@
 use super::error::{RescaleError, Result};
 use crate::deploy::{Deployment, Durability};
 use crate::store::RESCALING;
-use anabranch_core::log::Catalog;
 use anabranch_core::node::{Node, NodePosition, Protocol};
 use std::fs;
 use std::path::{Path, PathBuf};

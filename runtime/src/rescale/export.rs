@@ -53,7 +53,7 @@ pub(super) fn export(
         let lane = lane(protocol, &initial, &contents.catalog, route)
             .map_err(|problems| RescaleError::Rebuild(node.node.clone(), RebuildError::Changed(problems)))?;
         if let Some(column) = lane.conversion.dropped.first().filter(|_| node.rows(&route.relation) > 0) {
-            let (table, name) = (&route.relation, protocol.name());
+            let (table, name) = (&route.relation, protocol.name);
             return refused(format!(
                 "`{table}` of `{name}` has no column `{column}`, whose values would be lost\n  \
                  help: scale the version of the protocol that runs; or write `rename {table}.{column} to NEW_NAME;` or \
@@ -115,15 +115,18 @@ fn lane<'a>(
     old: &Catalog,
     route: &'a Route,
 ) -> std::result::Result<Lane<'a>, Vec<String>> {
-    let role = protocol.roles()[usize::from(route.holder)];
+    let role = protocol.roles[usize::from(route.holder)];
     let conversion =
         old.conversion(&route.relation, &Catalog::of(protocol, route.holder), &|name, column, schema| {
             initial.encoded(role, name, column, schema)
         })?;
-    let table =
-        protocol.tables().into_iter().find(|table| table.role == route.role && table.name == route.relation);
+    let table = protocol
+        .tables
+        .clone()
+        .into_iter()
+        .find(|table| table.role == route.role && table.name == route.relation);
     let by_key = table
-        .filter(|_| route.partitions.is_none() || protocol.is_sharded() && route.role == route.holder)
+        .filter(|_| route.partitions.is_none() || protocol.is_sharded && route.role == route.holder)
         .and_then(|table| match table.routing {
             TableRouting::By(route) => {
                 Some((route, table.columns.into_iter().map(|(_, schema)| schema).collect()))

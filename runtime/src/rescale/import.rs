@@ -45,7 +45,7 @@ impl Target<'_> {
 
     fn relation(&self, name: &str) -> LoggedInfo {
         let found =
-            self.protocol.logged().into_iter().find(|l| l.role == self.position.role && l.name == name);
+            self.protocol.logged.clone().into_iter().find(|l| l.role == self.position.role && l.name == name);
         found.expect("the plan names relations of the new program")
     }
 
@@ -75,12 +75,12 @@ impl Target<'_> {
         let mut sampler = Sampler::new(self.protocol, self.position, partitions, &plan.samples);
         image.pieces.iter().for_each(|piece| sampler.examine_entries(piece));
         image.samples = sampler.text();
-        let mut machines = self.protocol.declarations().machines.iter();
+        let mut machines = self.protocol.machines.iter();
         // A snapshot would omit durable events, but shards that have them are never cloned.
         if let Some(machine) =
             machines.find(|machine| machine.is_sharded && machine.role == self.position.role)
             && partitions > 1
-            && self.protocol.events().is_empty()
+            && self.protocol.events.is_empty()
         {
             let mut node = empty_node(self.protocol, self.deployment, self.position);
             node.restore(image.pieces.drain(..).collect()).map_err(|error| self.unreadable(error))?;
@@ -117,7 +117,7 @@ impl Target<'_> {
         };
         chunks.iter().try_for_each(|chunk| add(&chunk.bytes[..])).map_err(|error| self.unreadable(error))?;
         let instance =
-            format!("{}.{}", self.protocol.roles()[usize::from(self.position.role)], self.position.instance);
+            format!("{}.{}", self.protocol.roles[usize::from(self.position.role)], self.position.instance);
         if keys.len() == rows {
             Ok(())
         } else {
@@ -127,7 +127,7 @@ impl Target<'_> {
 
     /// This partition's row of a variable, from the partial results of all old partitions.
     fn total(&self, name: &str, function: &str, chunks: &[Chunk]) -> Result<Option<Value>> {
-        let (relation, role) = (self.relation(name), self.protocol.roles()[usize::from(self.position.role)]);
+        let (relation, role) = (self.relation(name), self.protocol.roles[usize::from(self.position.role)]);
         let [(column, schema)] = &relation.columns[..] else {
             return refused(format!("`{name}` was a total, and has several columns now"));
         };
@@ -143,7 +143,7 @@ impl Target<'_> {
         }
         let number = |value: Option<&Value>| if let Some(Value::Int(n)) = value { *n } else { 0 };
         let is_divided =
-            self.protocol.totals().iter().any(|total| total.role == self.position.role && total.name == name);
+            self.protocol.totals.iter().any(|total| total.role == self.position.role && total.name == name);
         let partitions = self.deployment.roles[usize::from(self.position.role)].partitions;
         let value = match function {
             "max" => parts.into_iter().max(),
@@ -162,7 +162,7 @@ impl Target<'_> {
 
     /// This partition's rows of a copied view. A node of the view's own role derives them from the stored rows.
     fn view(&self, copy: usize, chunks: Vec<Chunk>) -> Result<(String, Vec<Value>)> {
-        let copy = &self.protocol.copies()[copy];
+        let copy = &self.protocol.copies[copy];
         let mut undivided = self.deployment.clone();
         undivided.roles.iter_mut().for_each(|role| role.partitions = 1);
         let position = NodePosition { role: copy.role, partition: 0, ..self.position };
@@ -186,10 +186,11 @@ impl Target<'_> {
         );
         let info = self
             .protocol
-            .tables()
+            .tables
+            .clone()
             .into_iter()
             .find(|info| info.role == self.position.role && info.name == table);
-        match info.map(|info| info.routing).filter(|_| partitions > 1 && !self.protocol.is_sharded()) {
+        match info.map(|info| info.routing).filter(|_| partitions > 1 && !self.protocol.is_sharded) {
             Some(TableRouting::By(route)) => {
                 rows.retain(|row| {
                     route(row).is_some_and(|by| partition_of(by, partitions) == self.position.partition)

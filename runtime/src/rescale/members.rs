@@ -46,7 +46,7 @@ impl Members {
         deployment: &Deployment,
         family: &dyn Fn(&str) -> Option<u16>,
     ) -> Result<Directory> {
-        let (infos, layout, mut lines) = (protocol.role_infos(), deployment.layout(), String::new());
+        let (infos, layout, mut lines) = (protocol.role_infos, deployment.layout(), String::new());
         for position in positions(deployment) {
             let (whole, node) = (
                 infos[usize::from(position.role)].whole.unwrap_or(position.role),
@@ -59,7 +59,7 @@ impl Members {
             let old = Vec::from_iter(self.0.keys().filter(is_sibling).map(|old| &self.0[old]));
             let Some(&newest) = old.iter().max() else { continue };
             if old.iter().any(|entry| entry.address.is_none() != newest.address.is_none()) {
-                return partly_removed(protocol.roles()[usize::from(whole)], position.instance);
+                return partly_removed(protocol.roles[usize::from(whole)], position.instance);
             }
             let (in_file, index) = (address_in_file(deployment, position), layout.index(position));
             let (version, address) = match (self.0.get(&node), newest.address) {

@@ -8,10 +8,10 @@ use super::drain::in_flight;
 use super::error::{RescaleError, Result, foreign_rows, refused};
 use super::members::{Members, partly_removed};
 use super::read::OldNode;
-use anabranch_core::node::Purpose;
 use crate::deploy::Deployment;
 use crate::store::Samples;
 use anabranch_core::log::Catalog;
+use anabranch_core::node::Purpose;
 use anabranch_core::node::{CopyInfo, LoggedInfo, NodeIndex, NodePosition, Protocol, TableRouting, shards};
 use roles::OldRole;
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ impl Planner<'_> {
             ..Plan::default()
         };
         let mut used = BTreeSet::new();
-        for relation in self.protocol.logged() {
+        for relation in self.protocol.logged.clone() {
             self.fill(&roles, &relation, &mut plan, &mut used)?;
         }
         self.check_unused(&roles, &used, &mut plan)?;
@@ -121,11 +121,11 @@ impl Planner<'_> {
     }
 
     fn whole(&self, role: u16) -> u16 {
-        self.protocol.role_infos()[usize::from(role)].whole.unwrap_or(role)
+        self.protocol.role_infos[usize::from(role)].whole.unwrap_or(role)
     }
 
     fn role_name(&self, role: u16) -> &'static str {
-        self.protocol.roles()[usize::from(role)]
+        self.protocol.roles[usize::from(role)]
     }
 
     fn partitions(&self, role: u16) -> u32 {
@@ -141,9 +141,9 @@ impl Planner<'_> {
                  help: choose a sharded protocol with a multiple of {before} shards"
             ));
         }
-        let output = self.protocol.calls().first().map(|call| call.name).or(self
+        let output = self.protocol.calls.first().map(|call| call.name).or(self
             .protocol
-            .events()
+            .events
             .first()
             .map(|e| e.name));
         match output.filter(|_| now > before) {
@@ -163,11 +163,11 @@ impl Planner<'_> {
 
     /// Whether the nodes of an old role keep their own rows.
     fn is_unchanged(&self, old: &OldRole<'_>) -> bool {
-        let Some(role) = self.protocol.roles().iter().position(|name| *name == old.name) else {
+        let Some(role) = self.protocol.roles.iter().position(|name| *name == old.name) else {
             return false;
         };
         let is_routed = old.partitions == 1 || old.nodes.iter().all(|node| node.is_same_version);
-        self.from == self.protocol.name()
+        self.from == self.protocol.name
             && self.partitions(role as u16) == old.partitions
             && is_routed
             && !self.rerouted.iter().any(|name| name == old.name)
@@ -176,7 +176,7 @@ impl Planner<'_> {
     /// Whether a channel of `logged` messages keeps its outbox: it has the same ends, and both are unchanged.
     fn is_kept(&self, roles: &[OldRole<'_>], channel: &str) -> bool {
         let is_of_channel = |purpose: &Purpose| matches!(purpose, Purpose::Outbox(of) | Purpose::Receipts(of) if of == channel);
-        let logged = self.protocol.logged();
+        let logged = self.protocol.logged.clone();
         roles.iter().all(|old| {
             let mut tables = old.relations().filter(|(_, purpose)| is_of_channel(purpose));
             tables.all(|(name, _)| {
@@ -228,8 +228,8 @@ impl Planner<'_> {
             None => self.source(roles, role, name)?,
         };
         let Some(old) = source else { return Ok(()) };
-        let is_table = self.protocol.tables().iter().any(|t| t.role == role && t.name == name && t.durable);
-        let own_total = self.protocol.totals().iter().find(|total| total.role == role && total.name == name);
+        let is_table = self.protocol.tables.iter().any(|t| t.role == role && t.name == name && t.durable);
+        let own_total = self.protocol.totals.iter().find(|total| total.role == role && total.name == name);
         let total = old
             .nodes
             .iter()
@@ -245,7 +245,6 @@ impl Planner<'_> {
             Some(routing) => relation.key > 0 && matches!(routing, TableRouting::Unsaid),
             None => self
                 .protocol
-                .declarations()
                 .machines
                 .iter()
                 .any(|m| m.role == role && !m.is_sharded && name.split('.').next() == Some(m.name)),
@@ -267,8 +266,8 @@ impl Planner<'_> {
 
     /// The copy whose receiving table is `relation`, with its index.
     fn copy_into(&self, relation: &LoggedInfo) -> Option<(usize, &'static CopyInfo)> {
-        let logged = self.protocol.logged();
-        self.protocol.copies().iter().enumerate().find(|(_, copy)| {
+        let logged = self.protocol.logged.clone();
+        self.protocol.copies.iter().enumerate().find(|(_, copy)| {
             let is_receiver = logged.iter().any(|l| l.role == relation.role && l.name == receipts_of(copy));
             is_receiver
                 && copy.role != relation.role
@@ -320,14 +319,14 @@ impl Planner<'_> {
         section: &Section,
     ) -> Result<Vec<&'r OldNode>> {
         let is_divided = old.partitions > 1 && old.shards() == 1 && !self.stays(old, role);
-        let is_table = self.protocol.tables().iter().any(|table| table.name == name && table.durable);
+        let is_table = self.protocol.tables.iter().any(|table| table.name == name && table.durable);
         let mut holders = Vec::new();
         for instance in old.nodes.chunk_by(|one, other| one.name.instance == other.name.instance) {
             let digest =
                 |node: &OldNode| node.relations.get(name).map(|relation| (relation.rows, relation.digest));
             let agree = instance.iter().all(|node| digest(node) == digest(instance[0]));
             let may_repeat = is_divided && is_table && !matches!(section, Section::Total(..));
-            let was_replicated = self.from == self.protocol.name()
+            let was_replicated = self.from == self.protocol.name
                 && matches!(self.routing(role, name), Some(TableRouting::All));
             if may_repeat && was_replicated && !agree && self.is_stopped {
                 let instance = format!("{}.{}", old.name, instance[0].name.instance);
@@ -342,7 +341,7 @@ impl Planner<'_> {
     }
 
     fn routing(&self, role: u16, table: &str) -> Option<TableRouting> {
-        self.protocol.tables().iter().find(|t| t.role == role && t.name == table).map(|table| table.routing)
+        self.protocol.tables.iter().find(|t| t.role == role && t.name == table).map(|table| table.routing)
     }
 
     /// The partitions of `role` that receive all of a node's rows, or `None` if the rows are routed one by one.
@@ -355,13 +354,12 @@ impl Planner<'_> {
         section: &Section,
     ) -> Result<Option<Vec<u32>>> {
         let (own, partitions) = (node.name.partition.unwrap_or(0), self.partitions(role));
-        let is_machine =
-            *section == Section::Ordered && self.protocol.events().iter().all(|e| e.name != name);
-        let is_divided = old.partitions > old.shards() || partitions > 1 && !self.protocol.is_sharded();
+        let is_machine = *section == Section::Ordered && self.protocol.events.iter().all(|e| e.name != name);
+        let is_divided = old.partitions > old.shards() || partitions > 1 && !self.protocol.is_sharded;
         let is_same_role = old.name == self.role_name(role) && old.partitions == partitions;
         Ok(Some(match (section, self.routing(role, name)) {
             _ if self.stays(old, role) && !matches!(section, Section::ViewInput(_)) => vec![own],
-            (Section::Ordered, _) if is_same_role && self.protocol.is_sharded() == (old.shards() > 1) => {
+            (Section::Ordered, _) if is_same_role && self.protocol.is_sharded == (old.shards() > 1) => {
                 vec![own]
             }
             _ if is_machine && is_divided => {
@@ -369,7 +367,7 @@ impl Planner<'_> {
                 return refused(format!("the state machine `{machine}` cannot be divided"));
             }
             // A key of shard `own` belongs to one of these shards now, since the new number is a multiple of the old.
-            _ if self.protocol.is_sharded() => {
+            _ if self.protocol.is_sharded => {
                 (0..partitions).filter(|shard| shard % old.shards() == own % old.shards()).collect()
             }
             (Section::Ordered, _) => vec![own % partitions],
@@ -378,11 +376,11 @@ impl Planner<'_> {
             }
             (_, Some(TableRouting::By(_))) => return Ok(None),
             _ if partitions == 1
-                && (old.partitions == 1 || !self.protocol.role_infos()[usize::from(role)].partitioned) =>
+                && (old.partitions == 1 || !self.protocol.role_infos[usize::from(role)].partitioned) =>
             {
                 vec![0]
             }
-            _ if is_same_role && self.from == self.protocol.name() => vec![own],
+            _ if is_same_role && self.from == self.protocol.name => vec![own],
             _ => {
                 return Err(RescaleError::Unrouted {
                     table: name.into(),
@@ -417,7 +415,10 @@ impl Planner<'_> {
                 // more.
                 let may_drain =
                     !self.is_stopped && old.relations().any(|(_, other)| *other == Purpose::Carried);
-                let is_lost = !is_used && !purpose.is_of_channel() && *purpose != Purpose::Carried && !old.is_copy(name, roles);
+                let is_lost = !is_used
+                    && !purpose.is_of_channel()
+                    && *purpose != Purpose::Carried
+                    && !old.is_copy(name, roles);
                 let Some(node) = holder.filter(|_| is_lost && !(may_drain && name.starts_with("away")))
                 else {
                     continue;
@@ -427,9 +428,7 @@ impl Planner<'_> {
                     "`{}` has no durable `{name}` for the rows of {}\n  \
                      help: scale the version of `{}` that runs; or write `rename {owner} to NEW_NAME;` or `drop {owner};` \
                      in the role's `at` block",
-                    self.protocol.name(),
-                    node.node,
-                    self.from
+                    self.protocol.name, node.node, self.from
                 ));
             }
         }

@@ -3,11 +3,11 @@
 use super::directories::Directories;
 use super::error::{RescaleError, Result, refused, storage_error};
 use super::relations::InitialValues;
-use anabranch_core::node::Purpose;
 use crate::storage::{Unlocked, read_note};
 use crate::store::{self, Nodes, Program, Samples, StoreError};
 use anabranch_core::log::{self, Contents, Identity, Migrations, RebuildError};
 use anabranch_core::node::Protocol;
+use anabranch_core::node::Purpose;
 use anabranch_core::session::extent::Extent;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -146,7 +146,7 @@ pub(super) fn read(
     let (incarnation, is_replaced, extent) =
         (recovered.incarnation, recovered.replaced, Extent::of(&recovered.ends));
 
-    let (tables, initial) = (protocol.tables(), InitialValues::of(protocol, deployment, name.instance));
+    let (tables, initial) = (protocol.tables.clone(), InitialValues::of(protocol, deployment, name.instance));
     let is_table = |relation: &str| tables.iter().any(|table| table.name == relation && table.durable);
     let mut program = Program::read(&mut disk).map_err(|error| failed(error.into()))?;
     let migrations = Migrations::of(protocol, program.wholes.get(&name.role).unwrap_or(&name.role));
@@ -170,7 +170,7 @@ pub(super) fn read(
     });
     let version = read_note(&mut disk, store::VERSION).map_err(|error| failed(error.into()))?;
     let is_same_version = version == Some(store::version(protocol));
-    program.is_sharded |= is_same_version && protocol.is_sharded();
+    program.is_sharded |= is_same_version && protocol.is_sharded;
     let samples = Samples::read(&mut disk).map_err(|error| failed(error.into()))?;
     let old = OldNode {
         samples,

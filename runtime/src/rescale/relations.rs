@@ -10,7 +10,8 @@ use crate::deploy::Deployment;
 /// The durable tables of a role, except those of `logged` messages.
 pub(super) fn data_tables(protocol: &dyn Protocol, role: u16) -> Vec<TableInfo> {
     let is_data = |table: &&TableInfo| {
-        let is_of_channel = protocol.logged.iter().any(|one| one.tag == table.tag && one.purpose.is_of_channel());
+        let is_of_channel =
+            protocol.logged.iter().any(|one| one.tag == table.tag && one.purpose.is_of_channel());
         table.role == role && table.durable && !table.ghost && !is_of_channel
     };
     protocol.tables.iter().filter(is_data).cloned().collect()
@@ -48,7 +49,7 @@ impl InitialValues {
     /// Those of an instance.
     pub fn of(protocol: &dyn Protocol, deployment: &Deployment, instance: u32) -> InitialValues {
         let mut all = Vec::new();
-        for relation in protocol.logged() {
+        for relation in protocol.logged.clone() {
             let last = deployment.roles[usize::from(relation.role)].instances.saturating_sub(1);
             let position = NodePosition { role: relation.role, instance: instance.min(last), partition: 0 };
             let rows = match relation.key {
@@ -57,7 +58,7 @@ impl InitialValues {
             };
             let row = rows.first().and_then(|row| items(row, relation.columns.len()));
             for (at, ((column, _), first)) in relation.columns.iter().zip(&relation.firsts).enumerate() {
-                let (role, value) = (protocol.roles()[usize::from(relation.role)], row.map(|row| &row[at]));
+                let (role, value) = (protocol.roles[usize::from(relation.role)], row.map(|row| &row[at]));
                 all.extend(
                     first.as_ref().or(value).map(|value| (role, relation.name, *column, value.clone())),
                 );

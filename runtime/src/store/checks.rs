@@ -249,7 +249,7 @@ pub(crate) fn check_place(
 pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, position: NodePosition) -> Identity {
     Identity {
         deployment: deployment.name.clone(),
-        protocol: protocol.name().to_string(),
+        protocol: protocol.name.to_string(),
         node: deployment.node_name(position),
         catalog: Catalog::of(protocol, position.role).encode(),
     }

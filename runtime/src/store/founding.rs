@@ -73,8 +73,8 @@ pub(super) fn removed_role(protocol: &dyn Protocol, deployment: &Deployment) -> 
     std::fs::read_dir(&deployment.data_dir).ok()?.flatten().find_map(|entry| {
         let owner = owner(&mut Unlocked(entry.path())).ok()?;
         let role = owner.node.split('.').next()?;
-        let is_ours = (&*owner.deployment, &*owner.protocol) == (&*deployment.name, protocol.name());
-        (is_ours && list.size(role).is_some() && !protocol.roles().contains(&role)).then(|| role.to_string())
+        let is_ours = (&*owner.deployment, &*owner.protocol) == (&*deployment.name, protocol.name);
+        (is_ours && list.size(role).is_some() && !protocol.roles.contains(&role)).then(|| role.to_string())
     })
 }
 

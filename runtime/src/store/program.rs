@@ -22,14 +22,14 @@ pub(crate) struct Program {
 
 impl Program {
     pub fn of(protocol: &dyn Protocol, role: u16) -> Program {
-        let names = protocol.roles();
-        let parts = names.iter().zip(protocol.role_infos());
+        let names = protocol.roles;
+        let parts = names.iter().zip(protocol.role_infos);
         let wholes = parts
             .filter_map(|(part, info)| Some((part.to_string(), names[usize::from(info.whole?)].to_string())));
-        let totals = protocol.totals().iter().filter(|total| total.role == role);
+        let totals = protocol.totals.iter().filter(|total| total.role == role);
         Program {
             wholes: wholes.collect(),
-            is_sharded: protocol.is_sharded(),
+            is_sharded: protocol.is_sharded,
             totals: totals.map(|total| (total.name.to_string(), total.function.to_string())).collect(),
         }
     }

@@ -72,13 +72,11 @@ pub(super) fn check_routing(
     node: &dyn Node,
     samples: &Samples,
 ) -> Result<(), StoreError> {
-    let is_divided = partitions > 1 && !protocol.is_sharded();
+    let is_divided = partitions > 1 && !protocol.is_sharded;
     match is_divided.then(|| crate::rescale::misplaced(protocol, position, partitions, node)).flatten() {
-        Some(table) => Err(StoreError::Rerouted {
-            table,
-            role: protocol.roles()[usize::from(position.role)],
-            partitions,
-        }),
+        Some(table) => {
+            Err(StoreError::Rerouted { table, role: protocol.roles[usize::from(position.role)], partitions })
+        }
         None => samples.check(protocol, position.role, position.partition, partitions),
     }
 }
@@ -115,14 +113,15 @@ impl Source {
     }
 
     fn all(protocol: &dyn Protocol, role: u16) -> Vec<Source> {
-        let (logged, tables, mut all) = (protocol.logged(), protocol.tables(), Vec::new());
+        let (logged, tables, mut all) = (protocol.logged.clone(), protocol.tables.clone(), Vec::new());
         let routing =
             |relation: &LoggedInfo| tables.iter().find(|table| table.tag == relation.tag).map(|t| t.routing);
         let is_unrouted =
             |l: &LoggedInfo| l.role == role && l.key > 0 && matches!(routing(l), Some(TableRouting::Unsaid));
-        let decides = if protocol.is_sharded() { !logged.is_empty() } else { logged.iter().any(is_unrouted) };
-        for request in protocol.requests().into_iter().filter(|request| decides && request.role == role) {
-            let Some(route) = request.route.filter(|_| !protocol.per_shard_requests().contains(&request.tag))
+        let decides = if protocol.is_sharded { !logged.is_empty() } else { logged.iter().any(is_unrouted) };
+        for request in protocol.requests.clone().into_iter().filter(|request| decides && request.role == role)
+        {
+            let Some(route) = request.route.filter(|_| !protocol.per_shard_requests.contains(&request.tag))
             else {
                 continue;
             };
@@ -136,8 +135,8 @@ impl Source {
             };
             all.push(Source::new(request.name, request.tag, &request.args, Box::new(by_arguments)));
         }
-        for relation in logged.iter().filter(|relation| relation.role == role && protocol.is_sharded()) {
-            let mut machines = protocol.declarations().machines.iter();
+        for relation in logged.iter().filter(|relation| relation.role == role && protocol.is_sharded) {
+            let mut machines = protocol.machines.iter();
             let machine = machines.position(|m| m.is_sharded && (m.role, m.name) == (role, relation.name));
             let route: Route =
                 match (routing(relation), machine.and_then(|at| protocol.leaves().machine(at as u32))) {
@@ -224,12 +223,12 @@ impl Sampler {
         partitions: u32,
         earlier: &[Samples],
     ) -> Sampler {
-        let sources = if partitions > 1 || protocol.is_sharded() {
+        let sources = if partitions > 1 || protocol.is_sharded {
             Source::all(protocol, position.role)
         } else {
             Vec::new()
         };
-        let (logged, partition) = (protocol.logged(), position.partition);
+        let (logged, partition) = (protocol.logged.clone(), position.partition);
         let mut sampler =
             Sampler { sources, logged, partition, partitions, renew_at: RENEW_EVERY, ..Sampler::default() };
         for (signature, rows) in earlier.iter().flat_map(|samples| &samples.0) {

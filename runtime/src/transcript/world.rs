@@ -79,7 +79,7 @@ impl World {
             pending: Vec::new(),
             called: Vec::new(),
             calls: 0,
-            names: Names::new(protocol.roles()),
+            names: Names::new(protocol.roles),
             messages: 0,
             requests: Vec::new(),
             now_ms: 0,
@@ -129,12 +129,12 @@ impl World {
 
     /// Builds a deployment file, so that parameters have the same syntax and checks.
     fn deploy(&mut self, rest: &str) -> Step {
-        let mut file = DeploymentFile::new(Path::new("deploy"), self.protocol.name());
+        let mut file = DeploymentFile::new(Path::new("deploy"), self.protocol.name);
         let literal = |text: &str| text.parse::<toml_edit::Value>().unwrap_or_else(|_| text.into());
         for word in rest.split_whitespace() {
             let (name, value) =
                 word.split_once('=').ok_or_else(|| format!("expected `name=value`, found `{word}`"))?;
-            if self.protocol.roles().contains(&name) {
+            if self.protocol.roles.contains(&name) {
                 // `role=2`, `role=2x3` with partitions, `part=x3`.
                 let (instances, partitions) = value.split_once('x').unwrap_or((value, "1"));
                 file.set(&["roles", name, "partitions"], literal(partitions));
@@ -183,7 +183,7 @@ impl World {
         };
         let mut node = self.protocol.node(setup);
         // Some views have rows only in a node that is traced. Other nodes run as they do when deployed.
-        let mut tables = self.protocol.tables().into_iter().filter(|t| t.role == position.role);
+        let mut tables = self.protocol.tables.clone().into_iter().filter(|t| t.role == position.role);
         let lacks =
             tables.any(|t| self.shown.iter().any(|name| name == t.name) && node.rows(t.name).is_none());
         node.trace(lacks);
@@ -237,7 +237,7 @@ impl World {
 
     /// Collects a tick's outputs, sorted.
     fn take(&mut self, from: usize, out: &Outbox) -> Step {
-        let infos = self.protocol.messages();
+        let infos = self.protocol.messages.clone();
         let mut sent = Vec::new();
         for to in &out.dirty {
             let batch = &out.batches[to.0 as usize];
@@ -275,7 +275,7 @@ impl World {
 
     /// Durable events, which go to the application.
     fn describe_outputs(&mut self, out: &Outbox) -> Step {
-        let infos = self.protocol.events();
+        let infos = self.protocol.events.clone();
         let mut lines = Vec::new();
         let mut start = 0;
         for end in &out.events.ends {
@@ -292,7 +292,7 @@ impl World {
 
     /// Calls of external functions.
     fn made(&mut self, from: usize, out: &Outbox) -> Step {
-        let infos = self.protocol.calls();
+        let infos = self.protocol.calls.clone();
         let mut made = Vec::new();
         let mut start = 0;
         for end in &out.calls.ends {
@@ -327,7 +327,7 @@ impl World {
     fn answer_call(&mut self, rest: &str) -> Step {
         let Some((name, results, _)) = call(rest) else {
             let called = self.take_call(rest)?;
-            let functions = self.protocol.functions();
+            let functions = self.protocol.functions.as_deref();
             let modelled = functions.and_then(|f| f.model(called.call.name, &called.args));
             let modelled = modelled.or(called.call.reply.is_empty().then(|| Ok(Vec::new())));
             let result = modelled.ok_or_else(|| {
@@ -364,7 +364,7 @@ impl World {
     }
 
     fn answer(&mut self, tag: u16, req: Req, answer: &Answer) -> Step<String> {
-        let requests = self.protocol.requests();
+        let requests = self.protocol.requests.clone();
         let info = requests.iter().find(|r| r.tag == tag).ok_or("an answer to an unknown request")?;
         let name = self.names.value(&Schema::Req, &Value::Req(req));
         Ok(match answer {
@@ -378,7 +378,7 @@ impl World {
                 format!("  refuse {name} {}", self.names.value(&shape, &error))
             }
             Answer::Redirect(to) => {
-                format!("  redirect {name} to {}.{to}", self.protocol.roles()[usize::from(info.role)])
+                format!("  redirect {name} to {}.{to}", self.protocol.roles[usize::from(info.role)])
             }
         })
     }
@@ -405,7 +405,7 @@ impl World {
         let number: u64 = rest.strip_prefix('r').and_then(|n| n.parse().ok()).ok_or("expected `gone r1`")?;
         let (tag, args, at) =
             self.requests.get(number.wrapping_sub(1) as usize).cloned().ok_or("no such request")?;
-        let info = self.protocol.requests().into_iter().find(|r| r.tag == tag).expect("it was made");
+        let info = self.protocol.requests.clone().into_iter().find(|r| r.tag == tag).expect("it was made");
         let tag = info.gone.ok_or_else(|| format!("no rule reads `{}.gone`", info.name))?;
         let message = anabranch_core::node::gone(tag, request(number), &args);
         self.live(at)?.deliver(&mut Reader::new(&message)).map_err(|e| e.to_string())?;
@@ -423,7 +423,7 @@ impl World {
         }
         let (name, args, at) = call(rest).ok_or("expected `request name(args) at node`")?;
         let place = at.strip_prefix("at ").ok_or("expected `at node` after the request")?.trim();
-        let requests = self.protocol.requests();
+        let requests = self.protocol.requests.clone();
         let info = requests
             .iter()
             .find(|r| r.name == name)
@@ -475,7 +475,7 @@ impl World {
                 let ends = (self.find_node(a)?, self.find_node(b)?);
                 Box::new(move |m| (m.from, m.to) == ends)
             }
-            [name] if self.protocol.messages().iter().any(|m| m.name == name) => {
+            [name] if self.protocol.messages.iter().any(|m| m.name == name) => {
                 let name = name.to_string();
                 Box::new(move |m| m.name == name)
             }
@@ -489,7 +489,7 @@ impl World {
             let number = word.strip_prefix('m').and_then(|n| n.parse().ok());
             let known = number.filter(|n| self.pending.iter().any(|m| m.number == *n));
             known.ok_or_else(|| {
-                let names: Vec<&str> = self.protocol.messages().iter().map(|m| m.name).collect();
+                let names: Vec<&str> = self.protocol.messages.iter().map(|m| m.name).collect();
                 format!("`{word}` is neither a message in flight nor a message name: {}", names.join(", "))
             })
         };
@@ -565,7 +565,7 @@ impl World {
     fn fire(&mut self, rest: &str) -> Step {
         let (name, timer) = rest.split_once(' ').ok_or("expected `fire node timer`")?;
         let i = self.find_node(name)?;
-        let timers = self.protocol.timers();
+        let timers = self.protocol.timers.clone();
         let tags: Vec<u16> = timers.iter().filter(|t| t.name == timer.trim()).map(|t| t.tag).collect();
         let rows = self.live(i)?.waiting();
         let mut fired = 0;
@@ -592,7 +592,7 @@ impl World {
     /// A node and the nodes that share its fate.
     fn fate(&self, i: usize) -> Vec<usize> {
         let layout = self.deployment.as_ref().expect("there are nodes").layout();
-        let group = fate_of(&self.protocol.role_infos(), &layout, NodeIndex(i as u32));
+        let group = fate_of(&self.protocol.role_infos, &layout, NodeIndex(i as u32));
         group.iter().map(|node| node.0 as usize).collect()
     }
 
@@ -616,7 +616,7 @@ impl World {
         let i = self.find_node(name)?;
         let table = table.trim();
         let role = self.names.roles.iter().position(|r| name.starts_with(&format!("{r}.")));
-        let tables = self.protocol.tables();
+        let tables = self.protocol.tables.clone();
         let own = || tables.iter().filter(|t| Some(usize::from(t.role)) == role);
         let info = own().find(|t| t.name == table).ok_or_else(|| {
             let all: Vec<&str> = own().filter(|t| !t.ghost).map(|t| t.name).collect();
@@ -631,7 +631,7 @@ impl World {
 
     fn waiting(&mut self, rest: &str) -> Step {
         let i = self.find_node(rest)?;
-        let timers = self.protocol.timers();
+        let timers = self.protocol.timers.clone();
         let rows = self.live(i)?.waiting();
         let line = |row: &anabranch_core::node::TimerRow| match timers.iter().find(|t| t.tag == row.timer) {
             Some(info) => {

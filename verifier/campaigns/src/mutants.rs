@@ -64,7 +64,7 @@ pub fn mutate(protocol: &Protocol, place: usize, rng: &mut Rng) -> Option<Mutant
         if anabranch_lang::parse_str(&text).protocol.is_some() {
             let role = &protocol.role(protocol.rules[place].role).name;
             let routed = |r: &Relation| match &r.routing {
-                Some(Routing::By(e)) => format!("{} routed by {}", r.name, e.tokens.0),
+                Some(Routing::By(e)) => format!("{} routed by {}", r.name, e.tokens.stream()),
                 _ => String::new(),
             };
             let mut relations = changed.relations.iter().zip(&protocol.relations);
@@ -136,8 +136,8 @@ fn turn_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'stat
     let place = rng.below(all.len().max(1));
     match all.get_mut(place)? {
         Literal::If(e) => {
-            let tokens = &e.tokens.0;
-            e.tokens = Tokens(quote::quote!(!(#tokens)));
+            let tokens = e.tokens.stream();
+            e.tokens = Tokens::new(quote::quote!(!(#tokens)));
             Some("a condition turned round")
         }
         Literal::Atom(atom) if atom.negated => {
@@ -182,7 +182,7 @@ fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static st
     let mut done = false;
     for literal in &mut rule.body {
         if let Literal::If(e) | Literal::Let(_, e) = literal {
-            e.tokens = Tokens(changed(e.tokens.0.clone(), &mut done));
+            e.tokens = Tokens::new(changed(e.tokens.stream().clone(), &mut done));
         }
     }
     if let Head::Now { args, .. }
@@ -190,7 +190,7 @@ fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static st
     | Head::Send { args, .. }
     | Head::Reply { args, .. } = &mut rule.head
     {
-        args.iter_mut().for_each(|e| e.tokens = Tokens(changed(e.tokens.0.clone(), &mut done)));
+        args.iter_mut().for_each(|e| e.tokens = Tokens::new(changed(e.tokens.stream().clone(), &mut done)));
     }
     done.then_some("a number changed")
 }
@@ -209,7 +209,7 @@ fn reroute(p: &mut Protocol, place: usize, rng: &mut Rng) -> Option<&'static str
     let column = rng.pick(&relation.columns).name.clone();
     let Some(Routing::By(e)) = &mut relation.routing else { return None };
     let name = quote::format_ident!("{column}");
-    (e.tokens, e.vars, e.var) = (Tokens(quote::quote!(#name)), vec![column.clone()], Some(column));
+    (e.tokens, e.vars, e.var) = (Tokens::new(quote::quote!(#name)), vec![column.clone()], Some(column));
     Some("routed by another column")
 }
 

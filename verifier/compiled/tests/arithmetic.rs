@@ -168,7 +168,7 @@ fn the_verifier_calculates_as_compiled_rules_do() {
         let width = Ty::parse(&request.columns[2].ty, &rules).width().expect("an integer type");
         let operands = operands(width, &mut rng);
         let pairs = operands.iter().flat_map(|a| operands.iter().map(move |b| (a, b)));
-        let cases = expr.tokens.0.to_string().matches("=>").count();
+        let cases = expr.tokens.stream().to_string().matches("=>").count();
         for (case, (a, b)) in pairs.flat_map(|pair| (0..cases).map(move |case| (case, pair))) {
             let variable = |name: &String| match name.as_str() {
                 "a" => a.clone(),

@@ -65,7 +65,7 @@ impl Case {
         let events = report.events;
         let failure = report
             .failure
-            .unwrap_or_else(|| panic!("{} was not detected: {events} events", self.protocol.name()));
+            .unwrap_or_else(|| panic!("{} was not detected: {events} events", self.protocol.name));
         let (plan, violation) = failure.smallest();
         let shrunk = failure.shrunk.as_ref().expect("it was shrunk");
         let file = Counterexample::new(&tester, plan, violation);
@@ -98,7 +98,7 @@ impl Case {
             prepend_module_to_snapshot => false,
             omit_expression => true,
         }, {
-            insta::assert_snapshot!(format!("{}{with}", self.protocol.name()), found);
+            insta::assert_snapshot!(format!("{}{with}", self.protocol.name), found);
         });
     }
 }

@@ -341,7 +341,7 @@ fn scaled(layout: &[u32], params: &[(&str, i128)]) -> Result<Tester, Vec<String>
         instances: layout[info.whole.map_or(role, usize::from)],
         partitions: if info.partitioned { 2 } else { 1 },
     };
-    let roles = protocol.role_infos().iter().enumerate().map(size).collect();
+    let roles = protocol.role_infos.iter().enumerate().map(size).collect();
     let params = params.iter().map(|(name, n)| (name.to_string(), Value::Int(*n))).collect();
     Ok(Tester::new(protocol, Layout { roles }, params)?
         .with_check(Linearizable::of(Store, &["submit", "read"])))

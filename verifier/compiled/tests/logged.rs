@@ -164,7 +164,7 @@ impl Check for AllWorked {
 }
 
 fn run(protocol: &'static dyn anabranch_core::node::Protocol, faults: Faults, seeds: u64) -> Report {
-    let mut layout = Layout::of(&vec![1; protocol.roles().len()]);
+    let mut layout = Layout::of(&vec![1; protocol.roles.len()]);
     layout.roles.iter_mut().zip(2..).for_each(|(role, partitions)| role.partitions = partitions);
     let tester = || -> Result<Tester, Vec<String>> {
         let tester = Tester::new(protocol, layout.clone(), Default::default())?;

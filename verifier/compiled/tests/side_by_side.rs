@@ -149,7 +149,7 @@ pub fn compare(
     let mut alive = BTreeSet::new();
     let mut all = BTreeSet::new();
     let mut layout = Layout::of(instances);
-    for (role, info) in layout.roles.iter_mut().zip(descriptor.role_infos()) {
+    for (role, info) in layout.roles.iter_mut().zip(descriptor.role_infos) {
         role.partitions = if info.partitioned { 2 } else { 1 };
     }
     for role in 0..instances.len() as u16 {
@@ -174,7 +174,7 @@ pub fn compare(
                 seen.sent += outcome.sent.len();
                 seen.answered += outcome.answered.len();
             });
-            let name = descriptor.name();
+            let name = descriptor.name;
             if let Some(difference) = ran.difference {
                 panic!("{name} compiled, role {role}, seed {seed}: {difference}\n{}", ran.script);
             }
@@ -188,7 +188,7 @@ pub fn compare(
         }
     }
     let quiet: Vec<&str> = all.difference(&alive).map(|(_, name)| name.as_str()).collect();
-    println!("{}: {seen:?}, idle: {quiet:?}", descriptor.name());
+    println!("{}: {seen:?}, idle: {quiet:?}", descriptor.name);
     assert!(quiet.iter().all(|name| idle.contains(name)), "never had a row: {quiet:?}");
     assert!(seen.crashes > 0 && seen.sent + seen.answered > 0);
     seen

@@ -221,8 +221,8 @@ fn partitions_agree_with_the_interpreter() {
     let protocol = anabranch_protocols::two_pc::two_pc_scaled::two_pc_scaled::protocol();
     let make = || {
         let of = |role: &str| if role == "participant" { 3 } else { 1 };
-        let mut layout = Layout::of(&protocol.roles().iter().map(|r| of(r)).collect::<Vec<_>>());
-        for (role, info) in layout.roles.iter_mut().zip(protocol.role_infos()) {
+        let mut layout = Layout::of(&protocol.roles.iter().map(|r| of(r)).collect::<Vec<_>>());
+        for (role, info) in layout.roles.iter_mut().zip(protocol.role_infos) {
             role.partitions = if info.partitioned { 2 } else { 1 };
         }
         Tester::new(protocol, layout, Default::default())

@@ -29,7 +29,9 @@ fn files(directory: &Path, out: &mut Vec<PathBuf>) {
 fn protocols() -> Vec<(Protocol, Items)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut all = Vec::new();
-    ["testdata/programs", "../protocols", "../benches/paper/src/micro", "../examples"].iter().for_each(|f| files(&root.join(f), &mut all));
+    ["testdata/programs", "../protocols", "../benches/paper/src/micro", "../examples"]
+        .iter()
+        .for_each(|f| files(&root.join(f), &mut all));
     let mut out = Vec::new();
     for path in all {
         let text = std::fs::read_to_string(&path).expect("a file");

@@ -106,7 +106,7 @@ fn histories_are_possible_under_group_commit() {
     for protocol in [anabranch_protocols::two_pc::two_pc::protocol(), numbers::protocol()] {
         let tester = Tester::new(protocol, Layout::of(&[1, 2]), Default::default()).expect("it fits");
         let came = against_group_commit(&tester, Runtime::default(), 100).expect("the model checker runs it");
-        println!("{}: {came:?}", protocol.name());
+        println!("{}: {came:?}", protocol.name);
         assert!(came.wrong.is_none() && came.undone > 0, "{came:?}");
     }
 }

@@ -54,7 +54,7 @@ impl Case {
             instances: self.nodes[info.whole.map_or(role, usize::from)],
             partitions: if info.partitioned { 2 } else { 1 },
         };
-        let roles: Vec<RoleLayout> = protocol.role_infos().iter().enumerate().map(size).collect();
+        let roles: Vec<RoleLayout> = protocol.role_infos.iter().enumerate().map(size).collect();
         let sizes: Vec<u32> = roles.iter().map(|role| role.instances).collect();
         let system = System::compiled(protocol, &sizes, params).expect("a system").sized(Layout { roles });
         let call = |(request, at, command): &Ask| Call {
@@ -62,7 +62,8 @@ impl Case {
             at: *at,
             args: vec![command.to_value()],
         };
-        let limits = protocol.timers().into_iter().map(|timer| (timer.name, 0)).chain(self.firings.to_vec());
+        let limits =
+            protocol.timers.clone().into_iter().map(|timer| (timer.name, 0)).chain(self.firings.to_vec());
         let scope = Scope {
             clients: self.clients.iter().map(|asks| asks.iter().map(call).collect()).collect(),
             limits: limits.map(|(name, n)| (name.to_string(), n)).collect(),
@@ -72,7 +73,7 @@ impl Case {
         let report = search(&mut world, &Options { max_states: usize::MAX, ..Options::default() });
         println!(
             "{}, {:?}: {} states, {} histories",
-            protocol.name(),
+            protocol.name,
             self.nodes,
             report.states,
             report.histories.len()

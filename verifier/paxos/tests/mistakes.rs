@@ -46,8 +46,7 @@ fn run(sought: Bug, injected: bool, script: Script, seed: u64) -> Outcome {
     }
     if sought == Bug::UnconfirmedRead {
         // One client only reads, for as long as the others need to find the new leader.
-        let read =
-            protocol.requests().iter().find(|request| request.name == "read").expect("it has reads").tag;
+        let read = protocol.requests.iter().find(|request| request.name == "read").expect("it has reads").tag;
         let reads = plan.clients.iter().flatten().filter(|ask| ask.tag == read);
         plan.clients[0] = reads.cloned().collect();
         plan.clients[0].iter_mut().for_each(|ask| ask.think_us = 200 * MS);

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// All decouplings along all cuts, all partitionings by all keys, and all preparatory steps.
 pub fn all(p: &Protocol) -> Vec<Rewrite> {
     let fresh = |name: &str| Names::of(p).declare(name);
-    let mut steps = Vec::from_iter(shard::candidates(p).into_iter().map(|key| Rewrite::Shard(Shard::by(key))));
+    let mut steps =
+        Vec::from_iter(shard::candidates(p).into_iter().map(|key| Rewrite::Shard(Shard::by(key))));
     for (id, role) in (0..).map(RoleId).zip(p.roles.iter().map(|role| &role.name)) {
         for cut in cuts::cuts(p, role) {
             let cut = Cut { general: true, ..cut };

@@ -1,8 +1,8 @@
 //! Computes the diagram's coordinates: a lane for each peer, and a row for each step.
 
-use anabranch_core::escape_xml;
 use super::text;
 use crate::trace::{Peer, Trace, What};
+use anabranch_core::escape_xml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 

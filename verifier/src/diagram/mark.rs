@@ -1,9 +1,9 @@
 //! Draws the lanes and the marks on them: ticks, timers, crashes, WAL writes and partitions.
 
-use anabranch_core::escape_xml;
 use super::layout::Layout;
 use super::text;
 use crate::trace::{Answer, Peer, Step, TickStep, Trace, What};
+use anabranch_core::escape_xml;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

@@ -1,9 +1,9 @@
 //! Draws messages: arrows from lane to lane, and their labels.
 
-use anabranch_core::escape_xml;
 use super::layout::Layout;
 use super::text;
 use crate::trace::{Fact, Peer, Trace, What};
+use anabranch_core::escape_xml;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

@@ -19,8 +19,8 @@ mod message;
 mod style;
 mod text;
 
-use anabranch_core::escape_xml;
 use crate::trace::Trace;
+use anabranch_core::escape_xml;
 use layout::Layout;
 use std::fmt::Write;
 

@@ -1,7 +1,7 @@
 //! Escapes, abbreviates and truncates the text of labels.
 
-use anabranch_core::escape_xml;
 use crate::trace::Fact;
+use anabranch_core::escape_xml;
 use std::fmt::Write;
 
 /// Escapes `text` and truncates it to `width` pixels, at `per_char` pixels per character.

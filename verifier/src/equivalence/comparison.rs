@@ -249,7 +249,7 @@ pub fn of_compiled(
         return shards::compare([base, derived], rules.each_ref(), params, options);
     }
     let system = |descriptor: &'static dyn node::Protocol, params: &BTreeMap<String, Value>| {
-        let (mut params, declared) = (params.clone(), descriptor.params());
+        let (mut params, declared) = (params.clone(), descriptor.params.clone());
         params.retain(|name, _| declared.iter().any(|param| param.name == name));
         let layout = layout(&rules_of(descriptor, &params)?, &options.instances, &options.partitions);
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
@@ -302,7 +302,7 @@ fn reduced(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeM
 /// Partitioning adds this for a parameter in its key, with the deployment's value. The original is compared with the
 /// same value.
 fn fixed_params<'p>(base: &Protocol, derived: &'p Protocol) -> impl Iterator<Item = &'p Param> {
-    let text = |tokens: &Tokens| tokens.0.to_string().replace([' ', '_'], "");
+    let text = |tokens: &Tokens| tokens.stream().to_string().replace([' ', '_'], "");
     derived.params.iter().filter(move |param| {
         let Some(Constant::Rust(default)) = &param.default else { return false };
         let (name, ty) = (param.name.replace('_', ""), text(&param.ty));

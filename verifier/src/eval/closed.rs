@@ -258,7 +258,7 @@ fn take(about: &ParseContext<'_>) -> (Closed, Vec<Unsupported>) {
         }
     }
     for m in &protocol.machines {
-        let ty = syn::parse2::<syn::Type>(m.implementation.0.clone());
+        let ty = syn::parse2::<syn::Type>(m.implementation.stream().clone());
         let name = match &ty {
             Ok(syn::Type::Path(path)) => path.path.segments.last().map(|s| s.ident.to_string()),
             _ => None,
@@ -467,7 +467,7 @@ impl Walk<'_> {
                 let mut names = Vec::new();
                 let parsed = syn::parse::Parser::parse2(
                     syn::Pat::parse_multi_with_leading_vert,
-                    nested.tokens.0.clone(),
+                    nested.tokens.stream().clone(),
                 )
                 .map_err(|e| e.to_string())
                 .and_then(|p| {
@@ -507,7 +507,7 @@ impl Walk<'_> {
                     tree,
                     want: want.clone(),
                     ty: want.clone().or(ty.clone()),
-                    text: e.tokens.0.to_string(),
+                    text: e.tokens.stream().to_string(),
                 };
                 self.out.exprs.insert(e.leaf.0, leaf);
                 ty
@@ -517,7 +517,7 @@ impl Walk<'_> {
     }
 
     fn parse(&mut self, tokens: &Tokens, want: &Ty, frame: &Frame, place: Place) -> Option<(Tree, Ty)> {
-        let parsed = syn::parse2::<syn::Expr>(tokens.0.clone())
+        let parsed = syn::parse2::<syn::Expr>(tokens.stream().clone())
             .map_err(|e| e.to_string())
             .and_then(|e| parse(&e, want, frame, self.about).map_err(|error| error.0));
         match parsed {

@@ -231,7 +231,7 @@ impl Items {
             self.failures.borrow_mut().insert(name.into(), why.clone());
             return None;
         }
-        let mut imports = protocol.uses.iter().map(|import| &import.0).chain(&self.imports);
+        let mut imports = protocol.uses.iter().map(|import| &import.stream()).chain(&self.imports);
         self.functions.get(name).filter(|_| !imports.any(is_other))
     }
 
@@ -286,7 +286,7 @@ impl Items {
             protocol
                 .uses
                 .iter()
-                .flat_map(|import| renamed(import.0.clone()))
+                .flat_map(|import| renamed(import.stream().clone()))
                 .map(|name| (name, RENAMED.into())),
         );
         all.extend(self.failures.borrow().clone());
@@ -297,7 +297,7 @@ impl Items {
     /// The bodies of the functions and constants that a protocol imports, and of all that they use transitively.
     pub fn used_by(&self, protocol: &Protocol) -> Vec<TokenStream> {
         let (mut named, mut bodies) = (BTreeSet::new(), BTreeMap::new());
-        protocol.uses.iter().for_each(|import| idents(&import.0, &mut named));
+        protocol.uses.iter().for_each(|import| idents(&import.stream(), &mut named));
         while let Some((name, written)) =
             self.functions.iter().find(|(name, _)| named.contains(*name) && !bodies.contains_key(name))
         {

@@ -158,7 +158,7 @@ impl Ty {
 
     /// Parses a type, and resolves the protocol's aliases and roles.
     pub fn parse(tokens: &Tokens, protocol: &Protocol) -> Ty {
-        match syn::parse2::<syn::Type>(tokens.0.clone()) {
+        match syn::parse2::<syn::Type>(tokens.stream().clone()) {
             Ok(ty) => Ty::of(&ty, protocol),
             Err(_) => Ty::Unknown,
         }

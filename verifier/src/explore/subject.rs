@@ -19,16 +19,21 @@ impl Settings {
         let layout = self.layout(&rules_of(descriptor, &self.params)?)?;
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         let mut system = System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout);
-        let places = (0..system.protocol.rules.len() as u32).map_while(|rule| descriptor.rule_place(rule));
+        let places = (0..system.protocol.rules.len() as u32)
+            .map_while(|rule| descriptor.rule_places.get(rule as usize).copied());
         system.places = places.map(String::from).collect();
-        let tables = descriptor.tables().into_iter().map(|table| (table.role, table.name, table.columns));
-        let messages =
-            descriptor.messages().into_iter().map(|message| (message.role, message.name, message.columns));
+        let tables =
+            descriptor.tables.clone().into_iter().map(|table| (table.role, table.name, table.columns));
+        let messages = descriptor
+            .messages
+            .clone()
+            .into_iter()
+            .map(|message| (message.role, message.name, message.columns));
         for (role, name, columns) in tables.chain(messages) {
             let is_it = |r: &&Relation| r.name == name && r.role == Some(RoleId(role.into()));
             let written = system.protocol.relations.iter().filter(is_it).flat_map(|r| &r.columns);
             Arc::make_mut(&mut system.schemas)
-                .extend(written.zip(columns).map(|(c, (_, schema))| (c.ty.0.to_string(), schema)));
+                .extend(written.zip(columns).map(|(c, (_, schema))| (c.ty.stream().to_string(), schema)));
         }
         self.search_all(system, &Request::all(descriptor))
     }
@@ -47,8 +52,9 @@ impl Settings {
             System::with_symbols(p.clone(), items, 0, self.layout(&p)?, &self.params).executed(false);
         system.meets_requirements()?;
         let (shapes, columns) = (items.shapes(&p), p.relations.iter().flat_map(|r| &r.columns));
-        system.schemas =
-            Arc::new(columns.map(|c| (c.ty.0.to_string(), schema(&Ty::parse(&c.ty, &p), &shapes))).collect());
+        system.schemas = Arc::new(
+            columns.map(|c| (c.ty.stream().to_string(), schema(&Ty::parse(&c.ty, &p), &shapes))).collect(),
+        );
         // If streams were expanded into plain rules, the line numbers refer to generated text.
         if p.rules.len() == written.rules.len() {
             system.places =

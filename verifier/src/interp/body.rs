@@ -181,7 +181,9 @@ impl Program {
     /// prefix, and are preceded only by conditions. If it has one, the whole block does nothing for that match.
     fn has_values(&self, rule: &Rule, n: usize, b: &Binding<'_>, world: &World<'_>, moment: Moment) -> bool {
         let is_evaluable = |e: &Expr| {
-            e.holes.is_empty() && e.vars.iter().all(|v| b.get(v).is_some()) && expr::is_call_free(&e.tokens.0)
+            e.holes.is_empty()
+                && e.vars.iter().all(|v| b.get(v).is_some())
+                && expr::is_call_free(e.tokens.stream())
         };
         for literal in &rule.body[n..] {
             match literal {

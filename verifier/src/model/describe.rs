@@ -16,8 +16,10 @@ impl World {
         let p = &self.system.protocol;
         let (relation, roles) = (p.relation(rel), Vec::from_iter(p.roles.iter().map(|role| &*role.name)));
         let show = |(at, value): (usize, &Value)| {
-            let schema =
-                relation.columns.get(at).and_then(|column| self.system.schemas.get(&column.ty.0.to_string()));
+            let schema = relation
+                .columns
+                .get(at)
+                .and_then(|column| self.system.schemas.get(&column.ty.stream().to_string()));
             let fitting = schema.filter(|schema| schema.encode(value, &mut Vec::new()).is_ok());
             fitting.map_or_else(|| value.named(&roles), |schema| schema.print(value, &roles))
         };

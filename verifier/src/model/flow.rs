@@ -233,18 +233,18 @@ fn never_inspects(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str)
         for literal in nested_literals(body) {
             if let Literal::Let(pattern, e) | Literal::For(pattern, e) = literal {
                 let from = e.vars.iter().any(|v| named.contains(v.as_str()));
-                if from || words(&e.tokens.0).contains("me") || !e.holes.is_empty() {
+                if from || words(e.tokens.stream()).contains("me") || !e.holes.is_empty() {
                     named.extend(pattern_vars(pattern));
                 }
             }
         }
         let has_one = |e: &Expr| {
             e.vars.iter().any(|v| named.contains(v.as_str()))
-                || words(&e.tokens.0).contains("me")
+                || words(e.tokens.stream()).contains("me")
                 || e.holes.iter().any(finds)
         };
         for e in exprs {
-            let (words, looks) = (words(&e.tokens.0), has_one(e));
+            let (words, looks) = (words(e.tokens.stream()), has_one(e));
             if ["at", "of", "after", "index"].iter().any(|m| words.contains(*m))
                 && (looks || words.iter().any(|w| own(w)))
             {
@@ -264,11 +264,11 @@ fn never_inspects(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str)
                 }
             }
             // A function that receives the role can pick any of its instances.
-            let text = e.tokens.0.to_string().replace(' ', "");
+            let text = e.tokens.stream().to_string().replace(' ', "");
             let is_passed =
                 |role: &String| [',', ')'].iter().any(|end| text.contains(&format!("{role}{end}")));
             if words.iter().any(|word| own(word) && is_passed(word))
-                || looks && (is_made(e) || !is_plain_expression(&e.tokens.0))
+                || looks && (is_made(e) || !is_plain_expression(e.tokens.stream()))
             {
                 return false;
             }
@@ -284,7 +284,7 @@ fn makes_up(e: &Expr, made: &BTreeSet<&str>) -> bool {
         let is_variant = word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
         is_variant || word.starts_with("__hole") || e.vars.contains(word) && !made.contains(word.as_str())
     };
-    let text = e.tokens.0.to_string();
+    let text = e.tokens.stream().to_string();
     // Any other lowercase word is a parameter, a role, a field or a Rust keyword.
     let is_unknown = |word: &String| {
         word.starts_with(char::is_uppercase)
@@ -296,7 +296,7 @@ fn makes_up(e: &Expr, made: &BTreeSet<&str>) -> bool {
     };
     let aggregated =
         |hole: &Hole| matches!(hole, Hole::Aggregate(a) if a.args.iter().any(|e| makes_up(e, made)));
-    words(&e.tokens.0).iter().any(|word| !is_given(word) && is_unknown(word))
+    words(e.tokens.stream()).iter().any(|word| !is_given(word) && is_unknown(word))
         || e.holes.iter().any(aggregated)
 }
 
@@ -340,7 +340,7 @@ fn places<'r>(
     let mut all = Vec::from_iter(columns.filter_map(|(column, arg)| Some((column.ty.clone(), arg?))));
     let nodes = atoms(body).into_iter().filter_map(|(a, _)| Some((a.rel, value(a.at.as_ref()?)?)));
     let receiver = if let Some(Head::Send { rel, to, .. }) = head { Some((*rel, to)) } else { None };
-    let address = |rel| p.role(p.relation(rel).role?).name.parse().ok().map(Tokens);
+    let address = |rel| p.role(p.relation(rel).role?).name.parse().ok().map(Tokens::new);
     all.extend(nodes.chain(receiver).filter_map(|(rel, e)| Some((address(rel)?, e))));
     all
 }
@@ -357,7 +357,7 @@ fn holds(p: &Protocol, ty: &str, harmless: &dyn Fn(&str) -> bool, depth: usize) 
         let known = PLAIN.contains(&w) || harmless(w);
         // A depth beyond the number of aliases means that they form a cycle.
         let is_harmless = |i: usize| {
-            depth < p.aliases.len() && !holds(p, &p.aliases[i].ty.0.to_string(), harmless, depth + 1)
+            depth < p.aliases.len() && !holds(p, &p.aliases[i].ty.stream().to_string(), harmless, depth + 1)
         };
         !known && !alias.is_some_and(is_harmless)
     })

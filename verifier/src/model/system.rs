@@ -180,7 +180,7 @@ pub fn rules_of(
     descriptor: &dyn node::Protocol,
     params: &BTreeMap<String, Value>,
 ) -> Result<Protocol, SetupError> {
-    let mut rules = Arc::unwrap_or_clone(parse(descriptor.text())?);
+    let mut rules = Arc::unwrap_or_clone(parse(descriptor.text)?);
     for (name, value) in params {
         if let Value::Int(n) = value {
             rules.set_default(name, *n);
@@ -359,7 +359,8 @@ impl System {
         if let Some(problem) = descriptor.check(&layout, &params).into_iter().next() {
             return Err(SetupError::Scope(problem));
         }
-        let defaults = descriptor.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
+        let defaults =
+            descriptor.params.clone().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
         let mut all: BTreeMap<String, Value> = defaults.collect();
         all.extend(params);
         // A `<=` rule may be inlined into the rules that read it, so its firings are unknown. Count it as fired.
@@ -373,7 +374,8 @@ impl System {
         // The pool has no constants, so that all protocols that make the same calls get the same results.
         let pool = Pool::new(&Constants::default(), Arc::default());
         let shapes: BTreeMap<u32, Vec<Schema>> = descriptor
-            .messages()
+            .messages
+            .clone()
             .into_iter()
             .map(|m| (u32::from(m.tag), m.columns.into_iter().map(|(_, schema)| schema).collect()))
             .collect();
@@ -437,7 +439,7 @@ impl System {
         self.protocol.requires.iter().find(fails).map_or(Ok(()), |e| {
             Err(SetupError::Scope(format!(
                 "`require {}` does not hold\n  help: see `--nodes`, `--partitions` and `--param`",
-                e.tokens.0
+                e.tokens.stream()
             )))
         })
     }

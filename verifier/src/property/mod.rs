@@ -275,8 +275,10 @@ impl Properties {
             Pattern::Var(var) => {
                 binding.iter().find(|(name, _)| *name == var.name).map_or("_".into(), |(_, v)| self.show(v))
             }
-            Pattern::Value(e) => self.constant(e).map_or_else(|| e.tokens.0.to_string(), |v| self.show(&v)),
-            Pattern::Nested(nested) => nested.tokens.0.to_string(),
+            Pattern::Value(e) => {
+                self.constant(e).map_or_else(|| e.tokens.stream().to_string(), |v| self.show(&v))
+            }
+            Pattern::Nested(nested) => nested.tokens.stream().to_string(),
         };
         let args = Vec::from_iter(atom.args.iter().map(show)).join(", ");
         let at = atom.at.as_ref().map(show).filter(|at| at != "_").unwrap_or("any node".into());
@@ -306,14 +308,15 @@ impl Properties {
             other => !matches!(other, TokenTree::Group(_)),
         };
         let is_constant =
-            e.vars.is_empty() && e.holes.is_empty() && e.tokens.0.clone().into_iter().all(fixed);
+            e.vars.is_empty() && e.holes.is_empty() && e.tokens.stream().clone().into_iter().all(fixed);
         is_constant.then(|| self.leaves.eval(e.leaf.0, &[], &self.env))?
     }
 
     /// Whether the parameters alone make a condition of `rule` false.
     pub fn is_switched_off(&self, rule: &Rule) -> bool {
-        let is_false =
-            |e: &Expr| e.tokens.0.to_string() != "false" && self.constant(e) == Some(Value::Bool(false));
+        let is_false = |e: &Expr| {
+            e.tokens.stream().to_string() != "false" && self.constant(e) == Some(Value::Bool(false))
+        };
         rule.body.iter().any(|literal| matches!(literal, Literal::If(e) if is_false(e)))
     }
 

@@ -438,7 +438,7 @@ pub fn campaign(
             violation,
             events: outcome.events,
             shrunk: None,
-            roles: tester.protocol.roles(),
+            roles: tester.protocol.roles,
             ghosts: tester.ir().relations.iter().any(|r| r.ghost && r.durable),
         };
         progress(&Progress::Found(&failure));
@@ -519,7 +519,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
         UntriedKind::DisabledRule
             .entry(format!("the rule at {}, which needs another `--param`", tester.place(i)))
     }));
-    if !tester.protocol.calls().is_empty() && !report.faults.0.contains_key(&Kind::Call) {
+    if !tester.protocol.calls.is_empty() && !report.faults.0.contains_key(&Kind::Call) {
         report
             .untried
             .insert(0, UntriedKind::Other.entry("no call failed: calls fail only while a fault is active"));
@@ -577,7 +577,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
         ));
     }
     for check in tester.checks.iter().map(|make| make()) {
-        for request in tester.protocol.requests() {
+        for request in tester.protocol.requests.clone() {
             let asked = report.coverage.requests.get(&request.tag);
             let is_checked =
                 check.requests().contains(&request.name) || check.is_about_all() && asked.is_some();

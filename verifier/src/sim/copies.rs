@@ -62,8 +62,12 @@ impl Copies {
         plan: &Plan,
     ) -> Copies {
         let layout = plan.layout.clone();
-        let defaults: BTreeMap<_, _> =
-            protocol.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
+        let defaults: BTreeMap<_, _> = protocol
+            .params
+            .clone()
+            .into_iter()
+            .filter_map(|p| Some((p.name.to_string(), p.default?)))
+            .collect();
         let nodes = (0..layout.nodes()).filter_map(|n| layout.position(NodeIndex(n))).map(|position| {
             let (layout, params) = (layout.clone(), plan.params.clone());
             let setup = Setup { params, ids: Ids::Hashed, ..Setup::first(layout, position) };

@@ -142,7 +142,7 @@ impl Coverage {
     /// Describes, in one sentence each, the requests, nodes, links and rules that were never exercised.
     pub fn missing(&self, tester: &Tester) -> Vec<Untried> {
         let mut out = Vec::new();
-        for request in tester.protocol.requests() {
+        for request in tester.protocol.requests.clone() {
             match self.requests.get(&request.tag) {
                 None => {
                     out.push(UntriedKind::Request.entry(format!("`{}` was never requested", request.name)))
@@ -191,7 +191,7 @@ impl Coverage {
 
     /// Reports nodes that received nothing, and unused links between two roles whose other instances did communicate.
     fn unused_links(&self, tester: &Tester, out: &mut Vec<Untried>) {
-        let (layout, infos) = (&tester.layout, tester.protocol.role_infos());
+        let (layout, infos) = (&tester.layout, tester.protocol.role_infos);
         let nodes = layout.nodes();
         let met =
             |from: u32, to: u32| self.met.get((to * (nodes + 1) + from) as usize).copied().unwrap_or(false);

@@ -129,9 +129,9 @@ impl Counterexample {
     /// Creates the counterexample for a failing run.
     pub fn new(tester: &Tester, plan: &Plan, violation: &Violation) -> Counterexample {
         let protocol = tester.protocol;
-        let roles = protocol.roles();
+        let roles = protocol.roles;
         let sizes = roles.iter().zip(&plan.layout.roles);
-        let infos = protocol.params();
+        let infos = protocol.params.clone();
         let param = |(name, value): (&String, &Value)| {
             let info = infos.iter().find(|p| p.name == name)?;
             Some((name.clone(), info.schema.print(value, roles)))
@@ -143,8 +143,8 @@ impl Counterexample {
             Request { think_us: ask.think_us, request: info.name.to_string(), args, after }
         };
         Counterexample {
-            protocol: protocol.name().to_string(),
-            fingerprint: format!("{:016x}", protocol.fingerprint()),
+            protocol: protocol.name.to_string(),
+            fingerprint: format!("{:016x}", protocol.fingerprint),
             property: violation.property.clone(),
             description: violation.text.clone(),
             layout: sizes.map(|(name, r)| (name.to_string(), [r.instances, r.partitions])).collect(),
@@ -157,7 +157,7 @@ impl Counterexample {
             patience_us: plan.patience_us,
             settle_us: plan.settle_us,
             may_wait: protocol
-                .requests()
+                .requests
                 .iter()
                 .filter(|r| !tester.must_answer(r.name))
                 .map(|r| r.name.into())
@@ -181,11 +181,11 @@ impl Counterexample {
         &self,
         protocol: &dyn Protocol,
     ) -> Result<(Layout, BTreeMap<String, Value>), FileError> {
-        if self.protocol != protocol.name() {
-            return wrong(format!("a run of `{}`, not of `{}`", self.protocol, protocol.name()));
+        if self.protocol != protocol.name {
+            return wrong(format!("a run of `{}`, not of `{}`", self.protocol, protocol.name));
         }
         let mut roles = Vec::new();
-        for name in protocol.roles() {
+        for name in protocol.roles {
             let Some(&[instances, partitions]) = self.layout.get(*name) else {
                 return wrong(format!("`layout` does not say how many `{name}` there are"));
             };
@@ -196,10 +196,10 @@ impl Counterexample {
         }
         let mut params = BTreeMap::new();
         for (name, text) in &self.params {
-            let Some(info) = protocol.params().into_iter().find(|p| p.name == name) else {
+            let Some(info) = protocol.params.clone().into_iter().find(|p| p.name == name) else {
                 return wrong(format!("`{}` has no parameter `{name}`", self.protocol));
             };
-            let value = info.schema.parse(text, protocol.roles());
+            let value = info.schema.parse(text, protocol.roles);
             params.insert(name.clone(), value.map_err(|e| FileError(format!("parameter `{name}`: {e}")))?);
         }
         Ok((Layout { roles }, params))
@@ -220,7 +220,7 @@ impl Counterexample {
     /// Builds the run's plan. Fails if the file mentions anything that `protocol` does not have.
     pub fn plan(&self, protocol: &dyn Protocol) -> Result<Plan, FileError> {
         let (layout, params) = self.deployment(protocol)?;
-        let requests = protocol.requests();
+        let requests = protocol.requests.clone();
         let all = workload::Request::all(protocol);
         let mut clients = Vec::new();
         for script in &self.clients {
@@ -235,8 +235,8 @@ impl Counterexample {
                 let mut args = Vec::new();
                 for ((column, schema), text) in info.args.iter().zip(&request.args) {
                     let unfit = |why: String| FileError(format!("`{column}` of `{}`: {why}", info.name));
-                    let value = schema.parse(text, protocol.roles()).map_err(|e| unfit(e.to_string()))?;
-                    layout.has_all(&value, protocol.roles()).map_err(|error| unfit(error.to_string()))?;
+                    let value = schema.parse(text, protocol.roles).map_err(|e| unfit(e.to_string()))?;
+                    layout.has_all(&value, protocol.roles).map_err(|error| unfit(error.to_string()))?;
                     schema.encode(&value, &mut args).map_err(|e| FileError(e.to_string()))?;
                 }
                 let after = request.after.as_ref().map(|after| after.read(info, &all)).transpose()?;
@@ -257,7 +257,7 @@ impl Counterexample {
                 return wrong(format!("a fault that never ends: {fault:?}"));
             }
             if let FaultKind::Hold { message, .. } = &fault.what
-                && protocol.messages().iter().all(|info| info.name != message)
+                && protocol.messages.iter().all(|info| info.name != message)
             {
                 return wrong(format!("`{}` has no message `{message}`", self.protocol));
             }

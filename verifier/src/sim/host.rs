@@ -24,7 +24,8 @@ use std::time::Duration;
 const ENDLESS: u32 = 10_000;
 
 /// Heartbeats are infrequent: they cost events, and nothing here needs many.
-pub(super) const PACE: Pace = Pace { housekeeping: Duration::from_millis(500), beat: Duration::from_millis(2000) };
+pub(super) const PACE: Pace =
+    Pace { housekeeping: Duration::from_millis(500), beat: Duration::from_millis(2000) };
 
 /// The faster heartbeats for runs that fence nodes after `CUT_OFF` of silence.
 const CLOSE_PACE: Pace = Pace { housekeeping: Duration::from_millis(50), beat: Duration::from_millis(50) };
@@ -466,7 +467,7 @@ impl World<'_> {
     /// Wipes the disks of a node and of the nodes that share its fate. They restart empty, as after
     /// `anabranch replace`.
     pub(super) fn replace(&mut self, node: u32, down_us: u64) {
-        let fellows = fate_of(&self.protocol.role_infos(), &self.plan.layout, NodeIndex(node));
+        let fellows = fate_of(&self.protocol.role_infos, &self.plan.layout, NodeIndex(node));
         for NodeIndex(member) in fellows {
             self.crash(member, false, down_us);
             let (identity, is_reported) = (self.identity(member), !self.plan.runtime.hides_losses);
@@ -745,7 +746,7 @@ impl World<'_> {
     /// return the result of the function's model, or else a random value of the result type.
     fn called(&mut self, node: u32, calls: &Batch) {
         let (now, calm, shapes, protocol) = (self.now_us, self.plan.calm_us, self.shapes, self.protocol);
-        let functions = protocol.functions();
+        let functions = protocol.functions.as_deref();
         let mut start = 0;
         for &end in &calls.ends {
             let row = &calls.bytes[start..end as usize];

@@ -60,7 +60,7 @@ pub fn fatal_sets(tester: Tester, requests: &[(u16, Vec<u8>)]) -> Result<Vec<Vec
             10 * failed.count() > served || has_alarm && !always_alarms
         })
     };
-    let infos = tester.protocol.role_infos();
+    let infos = tester.protocol.role_infos;
     let wholes =
         (0..).zip(&tester.layout.roles).filter(|(role, _)| infos[usize::from(*role)].whole.is_none());
     let all = wholes.flat_map(|(role, size)| (0..size.instances).map(move |number| (role, number)));
@@ -84,7 +84,7 @@ fn responses(
         let think_us = GAP_US * number as u64 + if number < EARLY { wait_us / 2 } else { 2 * wait_us };
         vec![Ask { tag: *tag, args: args.clone(), after: None, think_us }]
     };
-    let infos = tester.protocol.role_infos();
+    let infos = tester.protocol.role_infos;
     let crash = |node: u32| {
         let position = tester.layout.position(NodeIndex(node))?;
         let instance = (infos[usize::from(position.role)].whole.unwrap_or(position.role), position.instance);

@@ -240,7 +240,7 @@ impl Plan {
         seed: u64,
     ) -> Plan {
         // Deployments of a sharded protocol cannot speculate.
-        let shape = &Shape { speculates: shape.speculates && !protocol.is_sharded(), ..shape.clone() };
+        let shape = &Shape { speculates: shape.speculates && !protocol.is_sharded, ..shape.clone() };
         let count = shape.clients.max(1);
         let each = u64::from(shape.requests / count).max(1);
         let mut rng = Rng::part(seed, 1);

@@ -50,8 +50,12 @@ impl Shadow {
         known: &BTreeSet<RuleId>,
     ) -> Shadow {
         let layout = plan.layout.clone();
-        let defaults: BTreeMap<String, Value> =
-            protocol.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
+        let defaults: BTreeMap<String, Value> = protocol
+            .params
+            .clone()
+            .into_iter()
+            .filter_map(|p| Some((p.name.to_string(), p.default?)))
+            .collect();
         let nodes = (0..layout.nodes()).filter_map(|n| layout.position(NodeIndex(n)));
         let nodes = nodes.map(|position| {
             let (layout, params) = (layout.clone(), plan.params.clone());

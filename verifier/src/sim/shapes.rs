@@ -40,25 +40,25 @@ fn by_tag<T>(items: Vec<T>, tag: impl Fn(&T) -> u16) -> Vec<Option<T>> {
 impl Shapes {
     /// Indexes a protocol's schemas.
     pub fn new(protocol: &dyn Protocol) -> Shapes {
-        let requests = protocol.requests();
+        let requests = protocol.requests.clone();
         let meets = |role: usize| {
             requests
                 .iter()
                 .any(|r| usize::from(r.role) == role || r.answered_by.iter().any(|&a| usize::from(a) == role))
         };
-        let calls = protocol.calls();
+        let calls = protocol.calls.clone();
         let program = (!calls.is_empty()).then(|| super::tester::rules_of(protocol).ok());
         let constants = program.flatten().map_or_else(Constants::default, |p| Constants::of(&p));
         Shapes {
             calls,
             constants,
-            roles: protocol.roles(),
+            roles: protocol.roles,
             asked: Request::all(protocol),
             tags: requests.iter().map(|r| r.tag).collect(),
-            meets: (0..protocol.roles().len()).map(meets).collect(),
+            meets: (0..protocol.roles.len()).map(meets).collect(),
             requests: by_tag(requests, |r| r.tag),
-            messages: by_tag(protocol.messages(), |m| m.tag),
-            events: by_tag(protocol.events(), |m| m.tag),
+            messages: by_tag(protocol.messages.clone(), |m| m.tag),
+            events: by_tag(protocol.events.clone(), |m| m.tag),
         }
     }
 

@@ -30,7 +30,7 @@ pub type CheckMaker = Arc<dyn Fn() -> Box<dyn Check> + Send + Sync>;
 /// Converts parameters to their declared types. A caller may give a duration as milliseconds, and a saved
 /// counterexample must parse again.
 fn typed(protocol: &dyn Protocol, params: BTreeMap<String, Value>) -> BTreeMap<String, Value> {
-    let infos = protocol.params();
+    let infos = protocol.params.clone();
     let typed = |(name, value): (String, Value)| {
         let found = infos.iter().find(|info| info.name == name).and_then(|info| {
             let mut bytes = Vec::new();
@@ -96,7 +96,7 @@ fn properties(
     params: &BTreeMap<String, Value>,
 ) -> Properties {
     let mut all: BTreeMap<String, Value> =
-        protocol.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
+        protocol.params.clone().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
     all.extend(params.clone());
     let places = (0..ir.rules.len()).map(|i| place(protocol, ir, i)).collect();
     let columns = (0..ir.roles.len() as u16)
@@ -108,7 +108,7 @@ fn properties(
 
 /// A rule's location in the user's file.
 pub(super) fn place(protocol: &dyn Protocol, ir: &ir::Protocol, rule: usize) -> String {
-    let known = protocol.rule_place(rule as u32).map(str::to_string);
+    let known = protocol.rule_places.get(rule).map(ToString::to_string);
     known.unwrap_or_else(|| format!("{}:{}", ir.name, ir.rules[rule].place.0.start().line))
 }
 
@@ -364,7 +364,7 @@ pub(super) fn rules_of(protocol: &dyn Protocol) -> Result<Arc<ir::Protocol>, Vec
     thread_local! {
         static LAST: RefCell<Option<(&'static str, Arc<ir::Protocol>)>> = const { RefCell::new(None) };
     }
-    let text = protocol.text();
+    let text = protocol.text;
     if let Some((_, rules)) = LAST.with_borrow(Clone::clone).filter(|(last, _)| *last == text) {
         return Ok(rules);
     }

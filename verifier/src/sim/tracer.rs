@@ -76,7 +76,7 @@ impl Tracer {
         let nodes = (0..layout.nodes()).filter_map(|n| layout.position(NodeIndex(n)));
         let nodes: Vec<NodeName> = nodes
             .map(|position| NodeName {
-                role: protocol.roles()[usize::from(position.role)].to_string(),
+                role: protocol.roles[usize::from(position.role)].to_string(),
                 instance: position.instance,
                 partition: (layout.roles[usize::from(position.role)].partitions > 1)
                     .then_some(position.partition),
@@ -85,14 +85,14 @@ impl Tracer {
         let mut columns = BTreeMap::new();
         let only = |c: Vec<(&str, Schema)>| c.into_iter().map(|c| c.1).collect::<Vec<_>>();
         let mut states = BTreeSet::new();
-        for t in protocol.tables() {
+        for t in protocol.tables.clone() {
             states.insert((t.role, t.name));
             columns.insert((t.role, t.name.to_string()), only(t.columns));
         }
-        for m in protocol.messages() {
+        for m in protocol.messages.clone() {
             columns.insert((m.role, m.name.to_string()), only(m.columns));
         }
-        for r in protocol.requests() {
+        for r in protocol.requests.clone() {
             let mut all = vec![Schema::Req];
             all.extend(only(r.args));
             columns.insert((r.role, r.name.to_string()), all);
@@ -102,17 +102,18 @@ impl Tracer {
         let mut by_type = BTreeMap::new();
         for relation in &ir.relations {
             let known = key(relation).and_then(|key| columns.get(&key)).into_iter().flatten();
-            by_type.extend(relation.columns.iter().map(|c| c.ty.0.to_string()).zip(known.cloned()));
+            by_type.extend(relation.columns.iter().map(|c| c.ty.stream().to_string()).zip(known.cloned()));
         }
         for (key, relation) in ir.relations.iter().filter_map(|r| Some((key(r)?, r))) {
-            let schema = |c: &ir::Column| by_type.get(&c.ty.0.to_string()).cloned().unwrap_or(Schema::Unit);
+            let schema =
+                |c: &ir::Column| by_type.get(&c.ty.stream().to_string()).cloned().unwrap_or(Schema::Unit);
             columns.entry(key).or_insert_with(|| relation.columns.iter().map(schema).collect());
         }
         let traces = nodes.iter().map(|_| NodeTrace::default()).collect();
         let about =
             vec![format!("delays generated from seed {}, which shrinking may have changed", plan.seed)];
         let trace = Trace {
-            protocol: protocol.name().to_string(),
+            protocol: protocol.name.to_string(),
             about,
             nodes,
             clients: plan.clients.len(),
@@ -270,7 +271,7 @@ impl World<'_> {
     pub(super) fn trace_start(&mut self, node: u32, incarnation: u64) {
         let (Some(_), Some(running)) = (&self.tracer, &self.homes[node as usize].running) else { return };
         let role = self.plan.layout.position(NodeIndex(node)).map_or(0, |position| position.role);
-        let tables: Vec<_> = self.protocol.tables().into_iter().filter(|t| t.role == role).collect();
+        let tables: Vec<_> = self.protocol.tables.clone().into_iter().filter(|t| t.role == role).collect();
         // A node's initial rows are not new in its first tick.
         let mut last: BTreeMap<&'static str, Vec<Value>> =
             tables.iter().filter_map(|t| Some((t.name, running.node().rows(t.name)?))).collect();
@@ -515,7 +516,7 @@ impl World<'_> {
     pub(super) fn trace_fired(&mut self, node: u32, timer: u16, row: &Value) {
         let protocol = self.protocol;
         let Some((tracer, shapes)) = self.tracer() else { return };
-        let Some(info) = protocol.timers().into_iter().find(|t| t.tag == timer) else { return };
+        let Some(info) = protocol.timers.clone().into_iter().find(|t| t.tag == timer) else { return };
         let schemas: Vec<Schema> = info.columns.into_iter().map(|c| c.1).collect();
         let timer = fact(info.name, Some(&schemas), row_of(row), shapes.roles());
         tracer.nodes[node as usize].inputs.push(timer.clone());

@@ -58,7 +58,7 @@ impl Workload {
         let mut constants = parsed.map(|p| Constants::of(&p)).unwrap_or_default();
         constants.set(params);
         let generated = Requests::new(Request::all(protocol), &constants, layout);
-        Workload { requests: protocol.requests(), generated, generator: None, given: BTreeMap::new() }
+        Workload { requests: protocol.requests.clone(), generated, generator: None, given: BTreeMap::new() }
     }
     /// Requests from `generator`.
     pub fn of(protocol: &dyn Protocol, layout: Arc<Layout>, generator: Arc<Generator>) -> Workload {
@@ -71,9 +71,9 @@ impl Workload {
         for request in &self.requests {
             let Some(place) = request.args.iter().position(|(arg, _)| *arg == name) else { continue };
             let schema = &request.args[place].1;
-            let value = schema.parse(text, protocol.roles()).map_err(|source| ArgumentError::Value {
+            let value = schema.parse(text, protocol.roles).map_err(|source| ArgumentError::Value {
                 text: text.into(),
-                ty: schema.named(protocol.roles()),
+                ty: schema.named(protocol.roles),
                 source,
             })?;
             self.given.entry((request.tag, place)).or_default().push(value);
@@ -110,7 +110,7 @@ impl Workload {
                 let (name, values): (String, Vec<Value>) = generator(rng, number);
                 let request = self.requests.iter().find(|r| r.name == name);
                 let request =
-                    request.unwrap_or_else(|| panic!("`{}` has no request `{name}`", protocol.name()));
+                    request.unwrap_or_else(|| panic!("`{}` has no request `{name}`", protocol.name));
                 assert_eq!(values.len(), request.args.len(), "the number of arguments of `{name}`");
                 (request, values, None)
             }

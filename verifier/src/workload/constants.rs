@@ -58,7 +58,7 @@ impl Constants {
             }
             out.patterns(&rule.body);
             let ranges = rule.body.iter().filter_map(|literal| match literal {
-                Literal::For(_, e) if e.tokens.0.to_string().contains("..") => Some(&e.vars),
+                Literal::For(_, e) if e.tokens.stream().to_string().contains("..") => Some(&e.vars),
                 _ => None,
             });
             for name in ranges.flatten() {
@@ -83,8 +83,8 @@ impl Constants {
         for param in &protocol.params {
             let number = match &param.default {
                 Some(Constant::Rust(tokens)) => {
-                    out.tokens(tokens.0.clone());
-                    product(&Vec::from_iter(tokens.0.clone())).1
+                    out.tokens(tokens.stream().clone());
+                    product(&Vec::from_iter(tokens.stream().clone())).1
                 }
                 Some(Constant::Millis(ms)) => {
                     out.durations.insert(Duration::from_millis(*ms));
@@ -106,13 +106,13 @@ impl Constants {
         for (arg, column) in
             atoms.iter().flat_map(|(a, _)| a.args.iter().zip(&protocol.relation(a.rel).columns))
         {
-            let ty = column.ty.0.to_string();
+            let ty = column.ty.stream().to_string();
             let (Pattern::Var(var), "String" | "Bytes") = (arg, ty.as_str()) else { continue };
             for e in query::exprs(rule).into_iter().filter(|e| e.vars.contains(&var.name)) {
                 let (text, mut own, mut words) =
-                    (e.tokens.0.to_string(), Constants::default(), BTreeSet::new());
+                    (e.tokens.stream().to_string(), Constants::default(), BTreeSet::new());
                 own.expr(e);
-                anabranch_lang::expr::idents(&e.tokens.0, &mut words);
+                anabranch_lang::expr::idents(e.tokens.stream(), &mut words);
                 let calls = |method: &str| text.contains(&format!("{} . {method}", var.name));
                 let numbers = own.ints.iter().chain(words.iter().filter_map(|word| self.params.get(word)));
                 let lengths =
@@ -176,7 +176,7 @@ impl Constants {
 
     fn expr(&mut self, expr: &anabranch_lang::ir::Expr) {
         use anabranch_lang::ir::Hole;
-        self.tokens(expr.tokens.0.clone());
+        self.tokens(expr.tokens.stream().clone());
         for hole in &expr.holes {
             match hole {
                 Hole::Lookup { args, .. } => args.iter().for_each(|e| self.expr(e)),
@@ -192,7 +192,7 @@ impl Constants {
         impl Visit<'_> for Nested<'_> {
             fn pattern(&mut self, pattern: &Pattern) {
                 if let Pattern::Nested(NestedPattern { tokens, .. }) = pattern {
-                    self.0.tokens(tokens.0.clone());
+                    self.0.tokens(tokens.stream().clone());
                 }
             }
             fn expr(&mut self, _: &anabranch_lang::ir::Expr) {}

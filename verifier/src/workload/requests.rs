@@ -97,7 +97,7 @@ impl Request {
         let owned = |columns: &[(&'static str, Schema)]| -> Vec<(String, Schema)> {
             columns.iter().map(|(name, schema)| (name.to_string(), schema.clone())).collect()
         };
-        protocol.requests().iter().map(|r| Request::new(r.name, owned(&r.args), owned(&r.reply))).collect()
+        protocol.requests.iter().map(|r| Request::new(r.name, owned(&r.args), owned(&r.reply))).collect()
     }
 
     /// The requests of a program that is available only as source text.

@@ -11,9 +11,9 @@ use anabranch_lang::ir::{Column, Protocol};
 /// The schema of a column. A type that is declared in Rust, outside the program, becomes an enum of the variants that
 /// the program mentions, with opaque fields. If the program mentions none, the type has two distinct values.
 pub fn column(column: &Column, protocol: &Protocol, constants: &Constants) -> Schema {
-    match syn::parse2::<syn::Type>(column.ty.0.clone()) {
+    match syn::parse2::<syn::Type>(column.ty.stream().clone()) {
         Ok(ty) => of(&ty, protocol, constants),
-        Err(_) => opaque(&column.ty.0.to_string()),
+        Err(_) => opaque(&column.ty.stream().to_string()),
     }
 }
 
@@ -36,7 +36,7 @@ fn of(ty: &syn::Type, protocol: &Protocol, constants: &Constants) -> Schema {
             let Some(last) = path.path.segments.last() else { return opaque("") };
             let name = last.ident.to_string();
             if let Some(alias) = protocol.aliases.iter().find(|a| a.name == name) {
-                return match syn::parse2::<syn::Type>(alias.ty.0.clone()) {
+                return match syn::parse2::<syn::Type>(alias.ty.stream().clone()) {
                     Ok(ty) => inner(&ty),
                     Err(_) => opaque(&name),
                 };

@@ -110,8 +110,11 @@ fn arrivals(protocol: &Protocol, role: RoleId, rng: &mut Rng) -> Facts {
         }
         if matches!(relation.kind, RelationKind::Message | RelationKind::Request(_)) {
             for _ in 0..rng.below(4) {
-                let row =
-                    relation.columns.iter().map(|c| value(&c.ty.0.to_string(), protocol, rng)).collect();
+                let row = relation
+                    .columns
+                    .iter()
+                    .map(|c| value(&c.ty.stream().to_string(), protocol, rng))
+                    .collect();
                 facts.entry(anabranch_lang::ir::RelId(i as u32)).or_default().insert(row);
             }
         }

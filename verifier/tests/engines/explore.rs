@@ -176,7 +176,7 @@ fn calls(system: &System, seed: u64) -> Vec<Call> {
                 })
             };
             let args: Option<Vec<Value>> =
-                relation.columns[1..].iter().map(|c| value(&c.ty.0.to_string(), &mut rng)).collect();
+                relation.columns[1..].iter().map(|c| value(&c.ty.stream().to_string(), &mut rng)).collect();
             if let Some(args) = args {
                 calls.push(Call { request: relation.name.clone(), at: rng.below(2) as u32, args });
             }

@@ -61,7 +61,7 @@ impl Chain {
         let (mut args, protocol) = (Vec::new(), protocol());
         length.encode(&mut args);
         let route = (0..).find(|&route| instance_of(route, self.services) == 0);
-        self.client.submit(protocol.requests()[0].tag, &args, route.map(u64::from), self.next);
+        self.client.submit(protocol.requests[0].tag, &args, route.map(u64::from), self.next);
         self.next += 1;
     }
 

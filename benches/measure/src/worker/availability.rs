@@ -62,12 +62,12 @@ impl Outages {
         protocol: &dyn Protocol,
         layout: &Layout,
     ) -> Outages {
-        let infos = protocol.role_infos();
+        let infos = protocol.role_infos;
         let nodes = |(role, instance): Instance| {
             let is_of = |node: &NodePosition| {
                 let whole = infos[usize::from(node.role)].whole.unwrap_or(node.role);
                 node.instance == instance
-                    && protocol.roles()[usize::from(whole)] == original.roles()[usize::from(role)]
+                    && protocol.roles[usize::from(whole)] == original.roles()[usize::from(role)]
             };
             Vec::from_iter(
                 (0..layout.nodes()).filter_map(|node| layout.position(NodeIndex(node))).filter(is_of),

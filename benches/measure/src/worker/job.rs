@@ -127,7 +127,7 @@ impl Experiment {
         protocols: &[&'static dyn Protocol],
     ) -> Result<(&'static dyn Protocol, Deployment), JobError> {
         let (name, text) = self.deployments.get(number).ok_or(JobError::NoDeployment)?;
-        let protocol = protocols.iter().find(|protocol| protocol.name() == name);
+        let protocol = protocols.iter().find(|protocol| protocol.name == name);
         let protocol = *protocol.ok_or_else(|| JobError::NoProtocol(name.clone()))?;
         Ok((protocol, Deployment::parse(&self.directory.join("deployment.toml"), text, protocol)?))
     }
@@ -150,9 +150,9 @@ impl Experiment {
         let workload = self.workload()?.workload(protocol, &deployment.layout())?;
         let options = LaunchOptions::this_program(&[&["node"], probes].concat());
         let deployed = options.and_then(|options| {
-            Deployed::launch_with(protocol.name(), Arc::new(protocol), deployment, workload, options)
+            Deployed::launch_with(protocol.name, Arc::new(protocol), deployment, workload, options)
         });
-        Ok((protocol, deployed.map_err(|error| JobError::Start(protocol.name(), error))?))
+        Ok((protocol, deployed.map_err(|error| JobError::Start(protocol.name, error))?))
     }
 }
 

@@ -111,7 +111,7 @@ fn command_keys(experiment: &Experiment, protocols: &[&'static dyn Protocol]) ->
     let (protocol, deployment) = experiment.parse(0, protocols)?;
     let workload = experiment.workload()?.workload(protocol, &deployment.layout())?;
     let machines = Vec::from_iter((0..).map_while(|number| protocol.leaves().machine(number)));
-    let (requests, mut keys) = (protocol.requests(), BTreeMap::<_, f64>::new());
+    let (requests, mut keys) = (protocol.requests.clone(), BTreeMap::<_, f64>::new());
     for prepared in (0..KEYS_SAMPLED).map(|n| workload.nth(n)).filter(|_| !machines.is_empty()) {
         let columns =
             requests.iter().filter(|request| request.tag == prepared.tag).flat_map(|request| &request.args);
@@ -155,7 +155,7 @@ fn run(
         let counts = counts.and_then(|json| serde_json::from_slice(&json).ok());
         let counts = counts.ok_or_else(|| JobError::NoProfile(process.name.clone()))?;
         nodes.push((
-            protocol.roles()[usize::from(position.role)].to_owned(),
+            protocol.roles[usize::from(position.role)].to_owned(),
             position.instance as usize,
             cpu_ns,
             counts,

@@ -177,7 +177,7 @@ impl Cx<'_> {
             out.push((format_ident!("__stand{i}"), quote!(::std::vec::Vec<#row>)));
         }
         for (id, machine) in self.machines() {
-            let ty = &machine.implementation.0;
+            let ty = machine.implementation.stream();
             let runner = blamed(quote!(__core::store::machine::Runner<#ty>), name_of(ty));
             out.push((format_ident!("__machine{}", id.0), runner));
             out.push((format_ident!("__next{}", id.0), quote!(u64)));
@@ -200,7 +200,7 @@ impl Cx<'_> {
         tuple(spec.functions.iter().filter_map(|f| match f.function {
             ir::AggregateFn::Index => Some(crate::aggregate::nested(binding.iter().map(|s| {
                 let var = &p.vars[s.index()];
-                self.stored_ty(&ir::Tokens(self.known(var.ty.as_ref(), &format!("`{}`", var.name))))
+                self.stored_ty(&ir::Tokens::new(self.known(var.ty.as_ref(), &format!("`{}`", var.name))))
             }))),
             ir::AggregateFn::IndexBy => {
                 let x = self.known(f.args.first().and_then(|t| t.as_ref()), crate::context::ARGUMENT);

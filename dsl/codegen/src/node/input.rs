@@ -82,7 +82,7 @@ impl Cx<'_> {
             if relation.role != Some(self.plan.role) || self.plan.of.contains_key(&id) {
                 continue;
             }
-            let types: Vec<_> = relation.columns.iter().map(|c| c.ty.0.clone()).collect();
+            let types: Vec<_> = relation.columns.iter().map(|c| c.ty.stream().clone()).collect();
             match relation.kind {
                 RelationKind::Message => {
                     let tag = crate::descriptor::message_tag(self.protocol, id) as u64;

@@ -150,7 +150,7 @@ fn step(p: &Indexed<'_>, id: RuleId, rule: &Rule) -> Option<Step> {
 fn counts(arg: &Expr) -> bool {
     use syn::{BinOp, Expr};
     let sum = |e: &Expr| matches!(e, Expr::Binary(e) if matches!(e.op, BinOp::Add(_) | BinOp::Sub(_) | BinOp::Mul(_)));
-    !arg.vars.is_empty() && syn::parse2::<Expr>(arg.tokens.0.clone()).is_ok_and(|e| sum(&e))
+    !arg.vars.is_empty() && arg.tokens.expr().is_some_and(sum)
 }
 
 /// The step for a rule such as `k(x) <- new k(x)`, whose body holds again each time the row is reinserted.

@@ -79,9 +79,9 @@ fn write(head: &Head) -> Option<(RelId, &'static str, &[Expr])> {
 }
 
 fn text(e: &Expr) -> String {
-    e.tokens.0.to_string()
+    e.tokens.stream().to_string()
 }
 
 fn literal(e: &Expr) -> bool {
-    e.holes.is_empty() && matches!(syn::parse2::<syn::Expr>(e.tokens.0.clone()), Ok(syn::Expr::Lit(_)))
+    e.holes.is_empty() && matches!(e.tokens.expr(), Some(syn::Expr::Lit(_)))
 }

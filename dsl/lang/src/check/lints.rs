@@ -113,7 +113,7 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     for (i, rule) in p.rules.iter().enumerate() {
         let mut casts = Casts(Vec::new());
         for e in exprs(rule) {
-            if let Ok(e) = syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
+            if let Some(e) = e.tokens.expr() {
                 casts.visit_expr(&e);
             }
         }
@@ -124,7 +124,8 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
     let typed = typed(p);
     for (i, name, to) in found {
-        let Some(from) = typed.rules[i].get(&name.to_string()).map(|inferred| inferred.ty.0.to_string())
+        let Some(from) =
+            typed.rules[i].get(&name.to_string()).map(|inferred| inferred.ty.stream().to_string())
         else {
             continue;
         };
@@ -203,7 +204,7 @@ fn scope(aggregate: &Aggregate, before: &[&Var], behind: &[Literal], errors: &mu
 fn unguarded(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let unwraps = |e: &Expr| {
         let mut words = BTreeSet::new();
-        idents(&e.tokens.0, &mut words);
+        idents(e.tokens.stream(), &mut words);
         words.contains("unwrap") || words.contains("expect")
     };
     let reads = atoms(&rule.body).len() + exprs(rule).into_iter().flat_map(lookups).count();
@@ -234,13 +235,13 @@ fn unguarded(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             visit::visit_expr(self, e);
         }
     }
-    let fails = |key: &Expr| unwraps(key) || key.tokens.0.to_string().contains(" - ");
+    let fails = |key: &Expr| unwraps(key) || key.tokens.stream().to_string().contains(" - ");
     for e in exprs(rule) {
         for (i, hole) in e.holes.iter().enumerate() {
             let Hole::Lookup { args, place, .. } = hole else { continue };
             let mut behind = Behind(BTreeSet::new());
             if args.iter().any(fails)
-                && let Ok(parsed) = syn::parse2(e.tokens.0.clone())
+                && let Some(parsed) = e.tokens.expr()
             {
                 behind.visit_expr(&parsed);
             }
@@ -385,9 +386,9 @@ fn new_count(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             }
             let tested = match pattern {
                 Pattern::Value(e) => Some(e.place),
-                Pattern::Var(v) => conditions(&rule.body).find(|e| {
-                    matches!(syn::parse2::<syn::Expr>(e.tokens.0.clone()), Ok(parsed) if tests_equal(&parsed, &v.name))
-                }).map(|e| e.place),
+                Pattern::Var(v) => conditions(&rule.body)
+                    .find(|e| matches!(e.tokens.expr(), Some(parsed) if tests_equal(&parsed, &v.name)))
+                    .map(|e| e.place),
                 _ => None,
             };
             if let Some(place) = tested {
@@ -421,12 +422,12 @@ fn new_again(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             }
             // The variables that the view's rows depend on, including through `let` and `for`.
             let mut names = BTreeSet::new();
-            args.iter().for_each(|arg| idents(&arg.tokens.0, &mut names));
+            args.iter().for_each(|arg| idents(arg.tokens.stream(), &mut names));
             for literal in by.body.iter().rev() {
                 if let Literal::Let(p, e) | Literal::For(p, e) = literal
                     && bound(p).iter().any(|var| names.contains(&var.name))
                 {
-                    idents(&e.tokens.0, &mut names);
+                    idents(e.tokens.stream(), &mut names);
                 }
             }
             let kept = |var: &Var| names.contains(&var.name);

@@ -123,7 +123,7 @@ fn observable_effect(p: &Protocol, rule: &Rule) -> Option<&'static str> {
                 Literal::Atom(a) if a.rel == *rel && !a.negated => {
                     // If the head replaces a value that the atom requires, the row does not match again.
                     let replaced = |(was, is): (&Pattern, &Expr)| {
-                        matches!(was, Pattern::Value(e) if is.vars.is_empty() && e.tokens.0.to_string() != is.tokens.0.to_string())
+                        matches!(was, Pattern::Value(e) if is.vars.is_empty() && e.tokens.stream().to_string() != is.tokens.stream().to_string())
                     };
                     let mut values = a.args.iter().zip(head_exprs(&rule.head)).skip(p.relation(*rel).key.unwrap_or(usize::MAX));
                     (!values.any(replaced)).then(|| a.args.iter().flat_map(vars))
@@ -134,7 +134,8 @@ fn observable_effect(p: &Protocol, rule: &Rule) -> Option<&'static str> {
             let given: Vec<String> = events.flat_map(|(a, _)| a.args.iter().flat_map(vars)).collect();
             let own: Vec<String> = own.flatten().filter(|v| !given.contains(v)).collect();
             let adds = |e: &&Expr| {
-                let copies = |v: &String| e.tokens.0.to_string().replace(' ', "") == format!("{v}.clone()");
+                let copies =
+                    |v: &String| e.tokens.stream().to_string().replace(' ', "") == format!("{v}.clone()");
                 e.var.is_none()
                     && !own.iter().any(copies)
                     && (e.vars.iter().any(|v| own.contains(v)) || lookups(e).iter().any(|l| l.0 == *rel))

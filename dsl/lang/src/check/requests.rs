@@ -224,7 +224,7 @@ fn takes_all(pattern: &Pattern, seen: &[String]) -> bool {
         }
     }
     let Pattern::Nested(nested) = pattern else { return is_fresh(pattern, seen) };
-    let parsed = syn::parse::Parser::parse2(syn::Pat::parse_single, nested.tokens.0.clone());
+    let parsed = syn::parse::Parser::parse2(syn::Pat::parse_single, nested.tokens.stream().clone());
     parsed.is_ok_and(|parsed| whole(&parsed)) && vars(pattern).iter().all(|v| !seen.contains(v))
 }
 
@@ -295,8 +295,8 @@ impl Guard {
     fn matches(&mut self, value: &str, pattern: &Pattern, names: &Names) {
         let tokens = match pattern {
             Pattern::Wild(_) | Pattern::Var(_) => return,
-            Pattern::Value(e) => &e.tokens.0,
-            Pattern::Nested(n) => &n.tokens.0,
+            Pattern::Value(e) => e.tokens.stream(),
+            Pattern::Nested(n) => n.tokens.stream(),
         };
         match test(tokens) {
             Some(test) => self.tests.push((value.into(), test)),
@@ -431,7 +431,7 @@ fn guards(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Vec
     }
     let either = rule.body.iter().enumerate().find_map(|(place, literal)| match literal {
         Literal::If(e) if e.holes.is_empty() => {
-            Some((place, sides(syn::parse2(e.tokens.0.clone()).ok()?))).filter(|(_, sides)| sides.len() > 1)
+            Some((place, sides(e.tokens.expr()?.clone()))).filter(|(_, sides)| sides.len() > 1)
         }
         _ => None,
     });
@@ -439,7 +439,7 @@ fn guards(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Vec
     let case = |side: syn::Expr| {
         let mut rule = rule.clone();
         if let Literal::If(e) = &mut rule.body[place] {
-            e.tokens.0 = side.to_token_stream();
+            e.tokens = crate::ir::Tokens::new(side.to_token_stream());
         }
         driver(&rule, request.rel).map(|request| guard(p, filled, &rule, request))
     };
@@ -492,14 +492,14 @@ fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guar
                 }
                 seen.extend(a.args.iter().flat_map(vars));
             }
-            Literal::If(e) => match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
-                Ok(condition) if e.holes.is_empty() => guard.holds(&condition, true, &names),
+            Literal::If(e) => match e.tokens.expr() {
+                Some(condition) if e.holes.is_empty() => guard.holds(&condition, true, &names),
                 _ => assume(&mut guard, literal, &names),
             },
             Literal::Let(pattern, e) => {
                 if !takes_all(pattern, &seen) {
                     match e.holes.is_empty() && vars(pattern).iter().all(|v| !seen.contains(v)) {
-                        true => guard.matches(&names.text(&e.tokens.0), pattern, &names),
+                        true => guard.matches(&names.text(e.tokens.stream()), pattern, &names),
                         false => assume(&mut guard, literal, &names),
                     }
                 }
@@ -624,8 +624,8 @@ fn pattern_text(pattern: &Pattern) -> String {
     match pattern {
         Pattern::Wild(_) => "_".into(),
         Pattern::Var(v) => v.name.clone(),
-        Pattern::Value(e) => e.tokens.0.to_string(),
-        Pattern::Nested(n) => n.tokens.0.to_string(),
+        Pattern::Value(e) => e.tokens.stream().to_string(),
+        Pattern::Nested(n) => n.tokens.stream().to_string(),
     }
 }
 
@@ -658,5 +658,5 @@ fn expr_text(e: &crate::ir::Expr) -> String {
             other => format!("{other:?}"),
         })
         .collect();
-    format!("{} {}", e.tokens.0, holes.join(" "))
+    format!("{} {}", e.tokens.stream(), holes.join(" "))
 }

@@ -15,10 +15,10 @@ const PRELUDE: [&str; 7] = ["Some", "None", "Ok", "Err", "drop", "size_of_val", 
 
 /// Reports functions and constants that no `use` imports.
 pub fn unknown(p: &Protocol) -> Vec<Diagnostic> {
-    if p.uses.iter().any(|import| import.0.to_string().contains('*')) {
+    if p.uses.iter().any(|import| import.stream().to_string().contains('*')) {
         return Vec::new();
     }
-    let mut known: BTreeSet<String> = p.uses.iter().flat_map(|import| imported(&import.0)).collect();
+    let mut known: BTreeSet<String> = p.uses.iter().flat_map(|import| imported(&import.stream())).collect();
     known.extend(PRELUDE.map(String::from));
     known.extend(p.roles.iter().map(|role| role.name.clone()));
     known.extend(p.params.iter().map(|param| param.name.clone()));
@@ -50,9 +50,9 @@ fn from_outside(e: &Expr) -> Vec<syn::Ident> {
         }
     }
     let (mut words, mut called) = (BTreeSet::new(), Called(BTreeSet::new()));
-    idents(&e.tokens.0, &mut words);
+    idents(e.tokens.stream(), &mut words);
     let declares = ["use", "fn", "const", "static", "struct"].iter().any(|word| words.contains(*word));
-    let Some(parsed) = syn::parse2(e.tokens.0.clone()).ok().filter(|_| !declares) else { return Vec::new() };
+    let Some(parsed) = e.tokens.expr().filter(|_| !declares) else { return Vec::new() };
     called.visit_expr(&parsed);
     let mut all = free(&parsed);
     all.retain(|name| if name.lenient { called.0.contains(&name.ident) } else { is_constant(&name.ident) });

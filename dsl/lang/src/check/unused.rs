@@ -115,7 +115,7 @@ fn words(p: &Protocol) -> BTreeSet<String> {
 
 /// Adds the identifiers of an expression and its holes.
 pub(super) fn add_expr(e: &crate::ir::Expr, words: &mut BTreeSet<String>) {
-    idents(&e.tokens.0, words);
+    idents(e.tokens.stream(), words);
     for hole in &e.holes {
         match hole {
             crate::ir::Hole::Lookup { args, .. } => args.iter().for_each(|e| add_expr(e, words)),

@@ -352,7 +352,7 @@ impl<'p> Firing<'p> {
             };
             values.insert(format!("__hole{number}"), term);
         }
-        let (tokens, terms) = (&e.tokens.0, values.values());
+        let (tokens, terms) = (e.tokens.stream(), values.values());
         let term = substitute_all(tokens, &values).unwrap_or_else(|| quote!([#tokens, #(#terms),*]));
         if term.to_string().len() > CHARACTERS { any(e, quote!()) } else { term }
     }
@@ -360,7 +360,7 @@ impl<'p> Firing<'p> {
 
 /// Whether an expression, or the key of one of its lookups, may have an arithmetic error.
 fn is_fallible(e: &Expr) -> bool {
-    e.var.is_none() && may_fail(&e.tokens.0)
+    e.var.is_none() && may_fail(e.tokens.stream())
         || lookups(e).iter().flat_map(|(_, key, _)| *key).any(is_fallible)
 }
 

@@ -113,7 +113,7 @@ impl Guards {
         else {
             return;
         };
-        let text = tokens.0.to_string();
+        let text = tokens.stream().to_string();
         let name = text
             .split(['(', '{'])
             .next()
@@ -126,7 +126,7 @@ impl Guards {
         {
             self.variants.push([value.to_string(), name.into()]);
         }
-        if let Ok(parsed) = syn::Pat::parse_multi.parse2(tokens.0.clone()) {
+        if let Ok(parsed) = syn::Pat::parse_multi.parse2(tokens.stream().clone()) {
             self.bind_parts(&parsed, value);
         }
     }
@@ -262,7 +262,7 @@ impl Guards {
             let args: Vec<TokenStream> = args.iter().map(|e| self.value(e)).collect::<Option<_>>()?;
             values.insert(format!("__hole{number}"), quote!(#name(#(#args),*)));
         }
-        substitute_all(&e.tokens.0, &values)
+        substitute_all(e.tokens.stream(), &values)
     }
 
     pub(super) fn condition(&mut self, e: &syn::Expr) {

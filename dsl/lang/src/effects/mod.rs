@@ -53,8 +53,9 @@ fn implied(p: &Protocol, role: RoleId) -> BTreeMap<LeafId, (&Expr, OnError)> {
 
 fn calculates(p: &Protocol, rule: &Rule) -> bool {
     let is_sum = |hole: &&Hole| matches!(hole, Hole::Aggregate(a) if a.function == AggregateFn::Sum);
-    let may_fail =
-        |e: &&Expr| e.var.is_none() && (crate::expr::may_fail(&e.tokens.0) || holes(e).iter().any(is_sum));
+    let may_fail = |e: &&Expr| {
+        e.var.is_none() && (crate::expr::may_fail(e.tokens.stream()) || holes(e).iter().any(is_sum))
+    };
     has_event(p, &rule.body) && nested_exprs(rule).iter().any(may_fail)
 }
 

@@ -63,13 +63,17 @@ impl<'p> Ranges<'p> {
             ranges.columns.extend(outside.filter(|at| *at >= key).map(|at| {
                 (
                     (rel, at, None),
-                    if has_number(p, &relation.columns[at].ty.0) { Range::Unbounded } else { Range::Opaque },
+                    if has_number(p, relation.columns[at].ty.stream()) {
+                        Range::Unbounded
+                    } else {
+                        Range::Opaque
+                    },
                 )
             }));
             rules.extend(timer_rule(rel, relation));
             if let RelationKind::Var(Some(first)) = &relation.kind
                 && is_strict
-                && let Ok(first) = syn::parse2(first.tokens.0.clone())
+                && let Some(first) = first.tokens.expr()
             {
                 let scope = Scope {
                     ranges: &ranges,
@@ -93,8 +97,8 @@ impl<'p> Ranges<'p> {
                 let is_narrow = ranges.bits(rel, at).is_some_and(|bits| bits < 64);
                 if is_narrow
                     && p.relation(rel).is_table()
-                    && may_fail(&e.tokens.0)
-                    && e.tokens.0.to_string().contains(['+', '*'])
+                    && may_fail(e.tokens.stream())
+                    && e.tokens.stream().to_string().contains(['+', '*'])
                 {
                     ranges.columns.insert((rel, at, None), Range::Unbounded);
                 }
@@ -161,9 +165,13 @@ impl<'p> Ranges<'p> {
     }
 
     fn type_of(&self, rel: RelId, column: usize) -> String {
-        let ty =
-            self.p.relation(rel).columns.get(column).map_or(String::new(), |column| column.ty.0.to_string());
-        self.p.aliases.iter().find(|alias| alias.name == ty).map_or(ty, |alias| alias.ty.0.to_string())
+        let ty = self
+            .p
+            .relation(rel)
+            .columns
+            .get(column)
+            .map_or(String::new(), |column| column.ty.stream().to_string());
+        self.p.aliases.iter().find(|alias| alias.name == ty).map_or(ty, |alias| alias.ty.stream().to_string())
     }
 }
 
@@ -174,10 +182,12 @@ fn bits(ty: &str) -> Option<u32> {
 fn has_number(p: &Protocol, ty: &proc_macro2::TokenStream) -> bool {
     let mut names = BTreeSet::new();
     crate::expr::idents(ty, &mut names);
-    let mut aliases =
-        p.aliases.iter().filter(|alias| names.contains(&alias.name) && alias.ty.0.to_string() != alias.name);
+    let mut aliases = p
+        .aliases
+        .iter()
+        .filter(|alias| names.contains(&alias.name) && alias.ty.stream().to_string() != alias.name);
     names.iter().any(|name| name == "Duration" || bits(name).is_some())
-        || aliases.any(|alias| has_number(p, &alias.ty.0))
+        || aliases.any(|alias| has_number(p, alias.ty.stream()))
 }
 
 /// The rows of a timer, as a rule.

@@ -129,7 +129,7 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
     let (mut out, origins) = with_modules_traced(&out, &modules, &uses)?;
     // Rows stored before the receiver was partitioned belong to its only partition.
     for kept in out.relations.iter_mut().filter(|relation| lanes.contains(&relation.name)) {
-        kept.columns[1].first = Some(Constant::Rust(Tokens(quote::quote!(0))));
+        kept.columns[1].first = Some(Constant::Rust(Tokens::new(quote::quote!(0))));
     }
     Ok((out, Origins::identity(p).then(&origins)))
 }

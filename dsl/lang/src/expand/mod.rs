@@ -93,12 +93,12 @@ impl Carried {
     ) -> Carried {
         let mut local = names.clone();
         let vars: Vec<String> = (0..m.columns.len()).map(|i| local.fresh(&format!("c{i}"))).collect();
-        let types: Vec<String> = m.columns.iter().map(|c| c.ty.0.to_string()).collect();
+        let types: Vec<String> = m.columns.iter().map(|c| c.ty.stream().to_string()).collect();
         let typed_row = typed_row(vars.iter().zip(&types));
         let role = m.role.map_or("", |r| &p.role(r).name);
         let mut one = |e: &Expr, partition: &dyn Fn(&str) -> String| {
             let there = partition(&columns_in(e, &m.columns, &vars));
-            if !may_fail(&e.tokens.0) {
+            if !may_fail(e.tokens.stream()) {
                 return format!("[{there}]");
             }
             // An arithmetic error must route by 0, but inline it would derive nothing.
@@ -227,7 +227,7 @@ fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
     }
     let used = || columns.iter().zip(variables).filter(|(column, _)| e.vars.contains(&column.name));
     // Names inside a struct literal or a format string cannot be substituted, so bind them with `let`.
-    let text = e.tokens.0.to_string();
+    let text = e.tokens.stream().to_string();
     if text.contains('{') {
         let lets = used().map(|(column, variable)| format!("let {} = {variable}.clone(); ", column.name));
         return format!("{{ {}{text} }}", lets.collect::<String>());
@@ -235,7 +235,7 @@ fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
     let seen = |i: &Ident| {
         used().find(|(c, _)| *i == c.name).map(|(_, variable)| Ident::new(variable, Span::call_site()))
     };
-    go(e.tokens.0.clone(), &seen).to_string()
+    go(e.tokens.stream().clone(), &seen).to_string()
 }
 
 /// Reports options that parse but are not implemented.

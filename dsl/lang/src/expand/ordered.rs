@@ -110,7 +110,7 @@ fn suits(
             from.name, to.name
         ));
     }
-    if at.tokens.0.to_string() != "me" {
+    if at.tokens.stream().to_string() != "me" {
         return refuse("a stream to another instance than `me` would need a log".into());
     }
     Ok(())

@@ -30,7 +30,8 @@ pub fn durable_copies(written: &Protocol, plain: &Protocol) -> Vec<DurableCopy> 
     let channels = channels(written);
     let fed_by = |rule: &Rule| {
         let [Literal::Atom(atom)] = &rule.body[..] else { return None };
-        let message = sent_to_self(rule).filter(|_| atom.version == Version::New && forwards(rule, atom.rel))?;
+        let message =
+            sent_to_self(rule).filter(|_| atom.version == Version::New && forwards(rule, atom.rel))?;
         let channel = channels.iter().find(|one| (one.message, one.sender) == (message, rule.role))?;
         if written.relation(message).role == Some(rule.role) || !reaches_durable_table(written, message) {
             return None;
@@ -38,7 +39,13 @@ pub fn durable_copies(written: &Protocol, plain: &Protocol) -> Vec<DurableCopy> 
         let source = written.relation(atom.rel);
         let id = plain.relations.iter().position(|r| (r.role, &r.name) == (source.role, &source.name))?;
         let (stored, rules) = derivation(plain, RelId(id as u32));
-        Some(DurableCopy { role: rule.role, source: source.name.clone(), outbox: channel.outbox(), stored, rules })
+        Some(DurableCopy {
+            role: rule.role,
+            source: source.name.clone(),
+            outbox: channel.outbox(),
+            stored,
+            rules,
+        })
     };
     written.rules.iter().filter_map(fed_by).collect()
 }

@@ -29,9 +29,11 @@ impl RoleFacts {
         let expressions = expressions(p);
         let calls = |role: &str, method: &str| {
             let is_call = |tokens: &[TokenTree], at: usize| {
-                is_name(tokens, at, role) && is_punct(tokens.get(at + 1), '.') && is_word(tokens.get(at + 2), method)
+                is_name(tokens, at, role)
+                    && is_punct(tokens.get(at + 1), '.')
+                    && is_word(tokens.get(at + 2), method)
             };
-            expressions.iter().any(|tokens| occurs(&tokens.0, &is_call))
+            expressions.iter().any(|tokens| occurs(tokens.stream(), &is_call))
         };
         let is_list = |tokens: &[TokenTree], at: usize| {
             is_word(tokens.get(at), "Vec")
@@ -41,12 +43,15 @@ impl RoleFacts {
         };
         let uses_majority = calls(name, "majority") || calls(whole, "majority");
         let has_keyed_request = p.relations.iter().any(|relation| {
-            relation.role == Some(role) && matches!(&relation.kind, RelationKind::Request(r) if r.by.is_some())
+            relation.role == Some(role)
+                && matches!(&relation.kind, RelationKind::Request(r) if r.by.is_some())
         });
         RoleFacts {
             uses_majority,
             votes: uses_majority
-                || declared_types(p).chain(expressions.iter().copied()).any(|tokens| occurs(&tokens.0, &is_list)),
+                || declared_types(p)
+                    .chain(expressions.iter().copied())
+                    .any(|tokens| occurs(tokens.stream(), &is_list)),
             is_chosen_by_key: has_keyed_request || calls(name, "of"),
             is_sequencer: p.rules.iter().any(|rule| acknowledges_freeze(p, rule, role)),
         }
@@ -62,7 +67,7 @@ pub fn request_numbers_are_timestamps(p: &Protocol) -> bool {
                 && is_member(tokens, at)
                 && !receiver.is_some_and(|receiver| has_another_type(p, rule, &tokens[receiver]))
         };
-        nested_exprs(rule).iter().any(|e| occurs(&e.tokens.0, &is_read))
+        nested_exprs(rule).iter().any(|e| occurs(e.tokens.stream(), &is_read))
     };
     !p.machines.is_empty() || p.rules.iter().any(reads_number)
 }
@@ -70,17 +75,18 @@ pub fn request_numbers_are_timestamps(p: &Protocol) -> bool {
 /// Whether the type of a state machine is built from `Sessions`.
 pub fn has_sessions(p: &Protocol, machine: &Machine) -> bool {
     let mut types = p.aliases.iter().map(|alias| &alias.ty).chain(&p.uses).chain([&machine.implementation]);
-    types.any(|ty| occurs(&ty.0, &|tokens, at| is_word(tokens.get(at), "Sessions")))
+    types.any(|ty| occurs(ty.stream(), &|tokens, at| is_word(tokens.get(at), "Sessions")))
 }
 
 /// Whether `token` is a variable that the rule binds to a column that is no `Req`.
 fn has_another_type(p: &Protocol, rule: &Rule, token: &TokenTree) -> bool {
     let is_req = |ty: &Tokens| {
         let alias = p.aliases.iter().find(|alias| Tokens::name(&alias.name) == *ty);
-        occurs(&alias.map_or(ty, |alias| &alias.ty).0, &|tokens, at| is_word(tokens.get(at), "Req"))
+        occurs(&alias.map_or(ty, |alias| &alias.ty).stream(), &|tokens, at| is_word(tokens.get(at), "Req"))
     };
-    let mut columns =
-        atoms(&rule.body).into_iter().flat_map(|(atom, _)| atom.args.iter().zip(&p.relation(atom.rel).columns));
+    let mut columns = atoms(&rule.body)
+        .into_iter()
+        .flat_map(|(atom, _)| atom.args.iter().zip(&p.relation(atom.rel).columns));
     columns.any(|(pattern, column)| {
         matches!(pattern, Pattern::Var(var) if is_word(Some(token), &var.name)) && !is_req(&column.ty)
     })

@@ -4,7 +4,9 @@
 //! needs the combining function to convert stored data to other partitions.
 
 use crate::ir::query::atoms;
-use crate::ir::{AggregateFn, Atom, Head, Hole, Literal, Pattern, Protocol, RelId, Relation, RelationKind, RoleId, Rule};
+use crate::ir::{
+    AggregateFn, Atom, Head, Hole, Literal, Pattern, Protocol, RelId, Relation, RelationKind, RoleId, Rule,
+};
 
 /// A durable variable whose value is spread over the partitions of its role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +50,9 @@ fn combines(p: &Protocol, rule: &Rule, variable: RelId) -> Option<AggregateFn> {
 /// The relation from which the only rule for `rel` takes the value of its last column.
 fn source_of_value(p: &Protocol, rel: RelId) -> Option<RelId> {
     let mut writers = p.rules.iter().filter_map(|rule| match &rule.head {
-        Head::Now { rel: head, args } | Head::Send { rel: head, args, .. } if *head == rel => Some((rule, args)),
+        Head::Now { rel: head, args } | Head::Send { rel: head, args, .. } if *head == rel => {
+            Some((rule, args))
+        }
         _ => None,
     });
     let ((rule, args), None) = (writers.next()?, writers.next()) else { return None };

@@ -33,17 +33,19 @@ impl Protocol {
     /// The names that occur in some `require`.
     pub fn required_names(&self) -> BTreeSet<String> {
         let mut named = BTreeSet::new();
-        self.requires.iter().for_each(|require| idents(&require.tokens.0, &mut named));
+        self.requires.iter().for_each(|require| idents(require.tokens.stream(), &mut named));
         named
     }
 
     /// Sets the default of an integer param that a `require` uses. This module evaluates `require` with the defaults.
     pub fn set_default(&mut self, name: &str, n: i128) {
         let required = self.required_names().contains(name);
-        let is_target =
-            |param: &&mut Param| required && param.name == name && param.ty.0.to_string() != "Duration";
+        let is_target = |param: &&mut Param| {
+            required && param.name == name && param.ty.stream().to_string() != "Duration"
+        };
         if let Some(param) = self.params.iter_mut().find(is_target) {
-            param.default = Some(Constant::Rust(Tokens(Literal::i128_unsuffixed(n).into_token_stream())));
+            param.default =
+                Some(Constant::Rust(Tokens::new(Literal::i128_unsuffixed(n).into_token_stream())));
         }
     }
 
@@ -79,8 +81,8 @@ impl Protocol {
     }
 
     fn parsed_requires(&self) -> Vec<(E, String)> {
-        let all = self.requires.iter().map(|require| &require.tokens.0);
-        all.filter_map(|tokens| Some((syn::parse2(tokens.clone()).ok()?, tokens.to_string()))).collect()
+        let all = self.requires.iter().map(|require| &require.tokens);
+        all.filter_map(|tokens| Some((tokens.expr()?.clone(), tokens.stream().to_string()))).collect()
     }
 
     /// The role that determines the number of instances of `role`: for a part, the role that it was split from.
@@ -124,7 +126,9 @@ impl Protocol {
         let own = |other: RoleId| self.family(other) == self.family(role);
         let messages =
             self.relations.iter().filter(|r| r.kind == RelationKind::Message && !r.role.is_some_and(own));
-        messages.flat_map(|r| &r.columns).any(|c| c.ty.0.to_string() == self.role(self.family(role)).name)
+        messages
+            .flat_map(|r| &r.columns)
+            .any(|c| c.ty.stream().to_string() == self.role(self.family(role)).name)
     }
 
     /// Whether the instances of a role send to each other, so that a single instance does not exercise the rules.
@@ -132,7 +136,9 @@ impl Protocol {
         let own = |other: RoleId| self.family(other) == self.family(role);
         self.rules.iter().any(|rule| match &rule.head {
             Head::Send { rel, to, .. } => {
-                own(rule.role) && self.relation(*rel).role.is_some_and(own) && to.tokens.0.to_string() != "me"
+                own(rule.role)
+                    && self.relation(*rel).role.is_some_and(own)
+                    && to.tokens.stream().to_string() != "me"
             }
             _ => false,
         })
@@ -172,7 +178,7 @@ fn value(p: &Protocol, e: &E, instances: &Instances) -> Option<i64> {
         .find(|param| name.is_ident(&param.name))?
         .default
     {
-        Some(Constant::Rust(ref default)) => default.0.to_string().parse().ok(),
+        Some(Constant::Rust(ref default)) => default.stream().to_string().parse().ok(),
         _ => None,
     })
 }

@@ -12,15 +12,16 @@ pub mod query;
 mod reconstruction;
 mod sharded;
 pub mod summary;
+mod tokens;
 pub mod visit;
 
 pub(crate) use indexed::Indexed;
 pub use number::number_leaves;
 pub use origin::Origins;
 pub use reconstruction::{Combination, Reconstruction, TableSource};
+pub use tokens::Tokens;
 
-use proc_macro2::{Ident, Span, TokenStream};
-use quote::ToTokens;
+use proc_macro2::Span;
 use std::fmt;
 
 /// A source span that comparisons ignore.
@@ -42,32 +43,6 @@ impl fmt::Debug for Place {
 impl Default for Place {
     fn default() -> Place {
         Place(Span::call_site())
-    }
-}
-
-/// Rust tokens, compared one by one. Spacing between operators (`==-1`) is ignored.
-#[derive(Clone)]
-pub struct Tokens(pub TokenStream);
-
-impl Tokens {
-    /// A single identifier.
-    pub fn name(name: &str) -> Tokens {
-        Tokens(Ident::new(name, Span::call_site()).into_token_stream())
-    }
-}
-
-impl PartialEq for Tokens {
-    fn eq(&self, other: &Tokens) -> bool {
-        let texts = |t: &Tokens| {
-            crate::token::lex::from_stream(&t.0).into_iter().map(|tok| tok.text).collect::<Vec<_>>()
-        };
-        texts(self) == texts(other)
-    }
-}
-impl Eq for Tokens {}
-impl fmt::Debug for Tokens {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}`", self.0)
     }
 }
 

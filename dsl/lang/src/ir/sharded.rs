@@ -21,7 +21,7 @@ impl Protocol {
 
     /// Whether the requests of a sharded protocol are routed by the keys of this state machine's commands.
     pub fn is_sharded_by(&self, machine: &Machine) -> bool {
-        let plain = |tokens: &Tokens| tokens.0.to_string().replace(' ', "");
+        let plain = |tokens: &Tokens| tokens.stream().to_string().replace(' ', "");
         let written = plain(&machine.implementation);
         let inner = written.strip_prefix("Sessions<").and_then(|rest| rest.strip_suffix('>'));
         let calls_key = |relation: &Relation| {

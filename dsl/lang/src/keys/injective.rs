@@ -57,7 +57,7 @@ pub fn is_lossless(pattern: &NestedPattern) -> bool {
             TokenTree::Literal(_) => false,
         })
     }
-    !loses(pattern.tokens.0.clone())
+    !loses(pattern.tokens.stream().clone())
 }
 
 /// Whether an expression is a range, whose items all differ.

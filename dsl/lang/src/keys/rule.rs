@@ -105,7 +105,7 @@ impl Compiled {
 
 fn mark(number: usize, rule: &Rule, e: &Expr) -> Option<Mark> {
     let is_unique_call =
-        |e: &Expr| matches!(e.holes[..], [Hole::Unique]) && e.tokens.0.to_string() == "__hole0";
+        |e: &Expr| matches!(e.holes[..], [Hole::Unique]) && e.tokens.stream().to_string() == "__hole0";
     if is_unique_call(e) {
         return Some(Mark::Generated(false, number as u32, rule.body.len() + e.leaf.0 as usize));
     }
@@ -117,8 +117,8 @@ fn mark(number: usize, rule: &Rule, e: &Expr) -> Option<Mark> {
             _ => Mark::Generated(false, number as u32, at),
         });
     }
-    match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
-        Ok(syn::Expr::Lit(l)) => match l.lit {
+    match e.tokens.expr() {
+        Some(syn::Expr::Lit(l)) => match &l.lit {
             syn::Lit::Int(i) => Some(Mark::Literal(i.base10_digits().to_owned())),
             syn::Lit::Bool(b) => Some(Mark::Literal(b.value.to_string())),
             syn::Lit::Str(s) => Some(Mark::Literal(format!("{:?}", s.value()))),
@@ -183,8 +183,7 @@ impl<'p> Scope<'p> {
                 }
                 Literal::For(pattern, e) => {
                     self.expr(e);
-                    let range =
-                        syn::parse2::<syn::Expr>(e.tokens.0.clone()).is_ok_and(|e| injective::is_range(&e));
+                    let range = e.tokens.expr().is_some_and(injective::is_range);
                     let cell = self.pattern(pattern);
                     self.out.body.item(cell, range);
                 }
@@ -196,7 +195,7 @@ impl<'p> Scope<'p> {
         let columns = &self.p.relation(atom.rel).columns;
         for (pattern, column) in atom.args.iter().zip(columns) {
             if let Pattern::Var(v) = pattern {
-                self.types.entry(v.name.clone()).or_insert_with(|| column.ty.0.to_string());
+                self.types.entry(v.name.clone()).or_insert_with(|| column.ty.stream().to_string());
             }
         }
         let cells = atom.args.iter().map(|p| self.pattern(p)).collect();
@@ -244,7 +243,7 @@ impl<'p> Scope<'p> {
             }
         }
         let holes = self.holes(e);
-        let Ok(parsed) = syn::parse2::<syn::Expr>(e.tokens.0.clone()) else { return };
+        let Some(parsed) = e.tokens.expr() else { return };
         let mut sides = vec![];
         equal(&parsed, &mut sides);
         for (left, right) in sides {
@@ -261,9 +260,9 @@ impl<'p> Scope<'p> {
             return Value { of: vec![term], determines: vec![term] };
         }
         let holes = self.holes(e);
-        match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
-            Ok(parsed) => self.rust(&parsed, &e.vars, &holes),
-            Err(_) => Value { of: vec![self.out.body.term()], determines: vec![] },
+        match e.tokens.expr() {
+            Some(parsed) => self.rust(&parsed, &e.vars, &holes),
+            None => Value { of: vec![self.out.body.term()], determines: vec![] },
         }
     }
 

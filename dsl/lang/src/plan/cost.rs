@@ -228,7 +228,7 @@ impl Costs<'_> {
         let relation = self.plan.relation(rel);
         let width = relation.columns.len();
         let small = |c: &usize| {
-            let ty = relation.columns[*c].ty.as_ref().map(|ty| ty.0.to_string());
+            let ty = relation.columns[*c].ty.as_ref().map(|ty| ty.stream().to_string());
             ty.is_some_and(|ty| ty == "bool" || self.p.roles.iter().any(|role| role.name == ty))
         };
         let given: BTreeSet<usize> = given.chain((0..width).filter(small)).collect();

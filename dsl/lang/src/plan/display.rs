@@ -293,7 +293,7 @@ impl RolePlan {
                 format!("there is {}", all.iter().map(one).collect::<Vec<_>>().join(", "))
             }
             PExpr::Rust(e) => {
-                let mut text = e.expr.tokens.0.to_string();
+                let mut text = e.expr.tokens.stream().to_string();
                 for (i, hole) in e.holes.iter().enumerate() {
                     let value = match hole {
                         Hole::Lookup { rel, key, .. } => {
@@ -358,12 +358,12 @@ fn cols_text(p: &Pipeline, cols: &[Col]) -> String {
         Col::Bind(s) => var(p, *s),
         Col::Same(s) => format!("={}", var(p, *s)),
         Col::Check(PExpr::Var(s)) => format!("={}", var(p, *s)),
-        Col::Check(PExpr::Rust(e)) => format!("={}", e.expr.tokens.0),
+        Col::Check(PExpr::Rust(e)) => format!("={}", e.expr.tokens.stream()),
         Col::Check(_) => "=found".to_owned(),
         Col::Match(n, vars) => {
             let compared: Vec<String> =
                 vars.iter().filter(|(_, b)| !b).map(|(s, _)| format!("={}", var(p, *s))).collect();
-            format!("{}{}", n.tokens.0, compared.join(""))
+            format!("{}{}", n.tokens.stream(), compared.join(""))
         }
     };
     cols.iter().map(col).collect::<Vec<_>>().join(", ")

@@ -3,7 +3,7 @@
 use super::rule::{bracketed, call, commas, fixed};
 use crate::ir::{
     Call, Column, Constant, Delay, Delivery, Lattice, Literal, Machine, Param, Pattern, Relation,
-    RelationKind, Request, Role, Routing, Schedule, Timer, Tokens,
+    RelationKind, Request, Role, Routing, Schedule, Timer,
 };
 use crate::token::lex::{Tok, from_stream};
 
@@ -16,7 +16,7 @@ pub(super) fn column(column: &Column) -> Vec<Tok> {
         Some(Lattice::Min) => "Min<",
     };
     out.extend(fixed(lattice));
-    out.extend(from_stream(&column.ty.0));
+    out.extend(from_stream(column.ty.stream()));
     out.extend(fixed(if column.lattice.is_some() { ">" } else { "" }));
     out.extend(column.first.iter().flat_map(assigned));
     out
@@ -27,7 +27,7 @@ fn assigned(value: &Constant) -> Vec<Tok> {
     let mut out = fixed("=");
     out.extend(match value {
         Constant::Millis(n) => millis(*n),
-        Constant::Rust(Tokens(tokens)) => from_stream(tokens),
+        Constant::Rust(tokens) => from_stream(tokens.stream()),
     });
     out
 }
@@ -121,7 +121,7 @@ impl super::Printer<'_> {
 
     pub(super) fn param(&self, param: &Param) -> Vec<Tok> {
         let mut out = fixed(&format!("{}param {}:", if param.agreed { "agreed " } else { "" }, param.name));
-        out.extend(from_stream(&param.ty.0));
+        out.extend(from_stream(param.ty.stream()));
         out.extend(param.default.iter().flat_map(assigned));
         out
     }
@@ -169,7 +169,7 @@ impl super::Printer<'_> {
         out.extend(bracketed("(", columns(&request.reply), ")"));
         if let Some(error) = &request.error {
             out.extend(fixed("else"));
-            out.extend(from_stream(&error.0));
+            out.extend(from_stream(&error.stream()));
         }
         out.extend(fixed(&format!("at {role}")));
         if let Some(by) = request.by {
@@ -252,7 +252,7 @@ impl super::Printer<'_> {
         let done = &self.ir.relation(machine.done).columns;
         out.extend(bracketed("(", columns(&done[1..]), ")"));
         out.extend(fixed("="));
-        out.extend(from_stream(&machine.implementation.0));
+        out.extend(from_stream(machine.implementation.stream()));
         out
     }
 }

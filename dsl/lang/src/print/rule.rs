@@ -176,14 +176,14 @@ impl super::Printer<'_> {
             Pattern::Wild(_) => fixed("_"),
             Pattern::Var(var) => fixed(&var.name),
             Pattern::Value(value) => self.expr(value),
-            Pattern::Nested(nested) => from_stream(&nested.tokens.0),
+            Pattern::Nested(nested) => from_stream(nested.tokens.stream()),
         }
     }
 
     /// An expression, with its holes filled in.
     pub(super) fn expr(&self, expr: &Expr) -> Vec<Tok> {
         let mut out = Vec::new();
-        for tok in from_stream(&expr.tokens.0) {
+        for tok in from_stream(expr.tokens.stream()) {
             let hole = tok.text.strip_prefix("__hole").and_then(|n| n.parse::<usize>().ok());
             match hole.and_then(|n| expr.holes.get(n)) {
                 Some(hole) => out.extend(self.hole(hole)),

@@ -155,7 +155,7 @@ impl Resolver {
             }
             // An invalid type is already reported, and unifies with everything.
             let (ty, tokens) =
-                parsed.unwrap_or_else(|| (Ty::Opaque(column.ty.stream()), Tokens(column.ty.stream())));
+                parsed.unwrap_or_else(|| (Ty::Opaque(column.ty.stream()), Tokens::new(column.ty.stream())));
             let first = column.first.clone();
             if matches!(first, Some(Constant::Millis(_))) && !is_duration(&tokens) {
                 errors.push(
@@ -430,7 +430,7 @@ impl Resolver {
         let id = MachineId(self.protocol.machines.len() as u32);
         let feed = self.columns(&ast.feed, false, errors);
         let mut done = self.columns(&ast.done, false, errors);
-        if feed[0].0.ty.0.to_string() != "u64" {
+        if feed[0].0.ty.stream().to_string() != "u64" {
             errors.push(Diagnostic::error("machine", feed[0].0.place.0, "slots are `u64`"));
         }
         let slot = feed[0].clone();
@@ -456,7 +456,13 @@ impl Resolver {
         let piece = piece.map(|(name, ty)| self.column(name, ty, place)).to_vec();
         // The tag's type follows from the rules.
         let tag = (
-            Column { name: "tag".into(), ty: Tokens(quote::quote!(_)), lattice: None, first: None, place },
+            Column {
+                name: "tag".into(),
+                ty: Tokens::new(quote::quote!(_)),
+                lattice: None,
+                first: None,
+                place,
+            },
             None,
         );
         let mut part =
@@ -473,7 +479,7 @@ impl Resolver {
             role,
             durable: ast.durable,
             replicated: ast.replicated,
-            implementation: Tokens(ast.implementation.stream()),
+            implementation: Tokens::new(ast.implementation.stream()),
             feed: part("", RelationKind::MachineFeed(id), None, feed),
             done: part("done", RelationKind::MachineDone(id), None, done),
             next: part("next", RelationKind::MachineNext(id), Some(0), vec![n.clone()]),
@@ -575,7 +581,16 @@ fn derived_columns(head: &ast::Head) -> Vec<(Column, Option<Ty>)> {
             _ => format!("c{i}"),
         };
         let span = part.first().map_or(head.span, |t| t.span());
-        (Column { name, ty: Tokens(quote::quote!(_)), lattice: None, first: None, place: Place(span) }, None)
+        (
+            Column {
+                name,
+                ty: Tokens::new(quote::quote!(_)),
+                lattice: None,
+                first: None,
+                place: Place(span),
+            },
+            None,
+        )
     });
     named.collect()
 }

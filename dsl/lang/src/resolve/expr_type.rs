@@ -47,7 +47,7 @@ impl Env<'_> {
 
     /// The type of a leaf in a column position, where `"text"` is a `String`.
     pub fn column(&mut self, expr: &Expr) -> Ty {
-        match syn::parse2::<syn::LitStr>(expr.tokens.0.clone()) {
+        match syn::parse2::<syn::LitStr>(expr.tokens.stream().clone()) {
             Ok(_) if !self.types.imported.contains("String") => Ty::known("String"),
             _ => self.leaf(expr),
         }

@@ -23,7 +23,7 @@ impl Resolver {
                     Item::Broken(name) => Some(name.to_string()),
                     _ => None,
                 })),
-                Item::Use(raw) => self.protocol.uses.push(Tokens(raw.stream())),
+                Item::Use(raw) => self.protocol.uses.push(Tokens::new(raw.stream())),
                 Item::Role(ast::Role { name, docs, partitioned, shares_fate, held, sequencer, .. }) => {
                     let first = self.names.declare(name, errors);
                     if first {
@@ -120,7 +120,7 @@ impl Resolver {
                         self.names.params.insert(name.to_string());
                         if let Some((_, ty)) = self.parse_type(raw, errors) {
                             let duration = is_duration(&ty);
-                            let number = matches!(default, Some(Constant::Rust(t)) if syn::parse2::<syn::LitInt>(t.0.clone()).is_ok());
+                            let number = matches!(default, Some(Constant::Rust(t)) if syn::parse2::<syn::LitInt>(t.stream().clone()).is_ok());
                             if matches!(default, Some(Constant::Millis(_))) && !duration {
                                 errors.push(
                                     Diagnostic::error(
@@ -155,7 +155,7 @@ impl Resolver {
         }
         for param in &self.protocol.params {
             let Some(Constant::Rust(default)) = &param.default else { continue };
-            let Ok(default) = syn::parse2(default.0.clone()) else { continue };
+            let Some(default) = default.expr() else { continue };
             let deployed = |name: &String| {
                 self.names.params.contains(name) || self.protocol.roles.iter().any(|role| role.name == *name)
             };
@@ -238,7 +238,7 @@ impl Resolver {
                     errors.push(no_column_type(&word, word.span()));
                     return None;
                 }
-                Some((self.types.parse(&ty), Tokens(ty.to_token_stream())))
+                Some((self.types.parse(&ty), Tokens::new(ty.to_token_stream())))
             }
             Err(error) => {
                 errors.push(Diagnostic::error(
@@ -279,7 +279,7 @@ impl Resolver {
 }
 
 pub(super) fn is_duration(ty: &Tokens) -> bool {
-    let text = ty.0.to_string();
+    let text = ty.stream().to_string();
     text == "Duration" || text.ends_with(":: Duration")
 }
 
@@ -338,7 +338,7 @@ pub(super) fn unportable(ty: &syn::Type) -> Option<Ident> {
 
 /// The role whose addresses a `use` takes from another protocol: `use crate::bank::branch`.
 pub fn addressed(p: &Protocol, import: &Tokens) -> Option<usize> {
-    let name = import.0.clone().into_iter().last()?.to_string();
+    let name = import.stream().clone().into_iter().last()?.to_string();
     p.roles.iter().position(|role| role.name == name && role.part_of.is_none())
 }
 
@@ -347,6 +347,6 @@ pub(super) fn foreign(p: &Protocol) -> BTreeSet<String> {
     p.uses
         .iter()
         .filter(|import| addressed(p, import).is_none())
-        .flat_map(|import| crate::names::imported(&import.0))
+        .flat_map(|import| crate::names::imported(&import.stream()))
         .collect()
 }

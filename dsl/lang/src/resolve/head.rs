@@ -49,7 +49,7 @@ impl Rules<'_> {
             .map_err(|e| self.errors.push(e))
             .ok()?;
         let arity = super::operators::arity(relation, head.verb);
-        let is_range = |e: &Expr| matches!(syn::parse2(e.tokens.0.clone()), Ok(syn::Expr::Range(_)));
+        let is_range = |e: &Expr| matches!(e.tokens.expr(), Some(syn::Expr::Range(_)));
         if args.iter().flatten().any(is_range) {
             let help = match head.op {
                 Op::Delete => {
@@ -118,7 +118,7 @@ impl Rules<'_> {
 /// Rejects a receiver that calls a function named like an aggregate. Rewrites, `logged` and `held` move the receiver
 /// into the head of an event, where `min(a, b)` would mean the aggregate.
 fn like_an_aggregate(to: &Expr) -> Option<Diagnostic> {
-    let free = crate::expr::free(&syn::parse2(to.tokens.0.clone()).ok()?);
+    let free = crate::expr::free(to.tokens.expr()?);
     let mut called = free.iter().filter(|free| free.lenient).map(|free| free.ident.to_string());
     let name = called.find(|name| AGGREGATES.contains(&name.as_str()) && !to.vars.contains(name))?;
     let error = Diagnostic::error(

@@ -189,7 +189,7 @@ impl Walk<'_, '_> {
 
     /// If `expr` names a parameter, notes that on the latest error, since the user may have meant a variable.
     fn as_param(&mut self, before: usize, expr: &Expr) {
-        let name = expr.tokens.0.to_string();
+        let name = expr.tokens.stream().to_string();
         if let Some(param) = self.protocol.params.iter().find(|param| param.name == name) {
             self.labelled(before, param.place.0, format!("`{name}` is this parameter, in all rules"));
         }

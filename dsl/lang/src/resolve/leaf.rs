@@ -178,7 +178,7 @@ impl Leaves<'_> {
         let leaf = self.number(Parsed::Expr(Box::new(parsed)));
         Some(Expr {
             leaf,
-            tokens: Tokens(tokens),
+            tokens: Tokens::new(tokens),
             holes,
             vars: used,
             var,

@@ -114,7 +114,7 @@ impl Resolver {
         let nothing = || Expr {
             on_error: None,
             leaf: LeafId(0),
-            tokens: Tokens(Default::default()),
+            tokens: Tokens::new(Default::default()),
             holes: Vec::new(),
             vars: Vec::new(),
             var: None,

@@ -131,7 +131,7 @@ impl Leaves<'_> {
                 if !fine {
                     return None;
                 }
-                let tokens = Tokens(pat.to_token_stream());
+                let tokens = Tokens::new(pat.to_token_stream());
                 let leaf = self.number(Parsed::Pat(Box::new(pat)));
                 Some(Pattern::Nested(NestedPattern { leaf, tokens, vars: names, place: Place(span) }))
             }

@@ -19,9 +19,9 @@ impl Resolver {
         for machine in &self.protocol.machines {
             columns[machine.saved.index()][0] = columns[machine.save.index()][0].clone();
         }
-        let parse = |types: &Types, tokens: &Tokens| match syn::parse2::<syn::Type>(tokens.0.clone()) {
+        let parse = |types: &Types, tokens: &Tokens| match syn::parse2::<syn::Type>(tokens.stream().clone()) {
             Ok(ty) => types.parse(&ty),
-            Err(_) => Ty::Opaque(tokens.0.clone()),
+            Err(_) => Ty::Opaque(tokens.stream().clone()),
         };
         let params = self.protocol.params.iter().map(|p| (p.name.clone(), parse(&types, &p.ty))).collect();
         let mut answers = BTreeMap::new();
@@ -49,8 +49,10 @@ impl Resolver {
                 let Relation { columns, place, .. } = &mut self.protocol.relations[i];
                 let column = &mut columns[j];
                 if self.written[i][j].is_none() {
-                    column.ty = Tokens(types.tokens(ty));
-                    if let Some(word) = syn::parse2(column.ty.0.clone()).ok().and_then(|ty| unportable(&ty)) {
+                    column.ty = Tokens::new(types.tokens(ty));
+                    if let Some(word) =
+                        syn::parse2(column.ty.stream().clone()).ok().and_then(|ty| unportable(&ty))
+                    {
                         errors.push(
                             no_column_type(&word, place.0)
                                 .here(format!("its rules give `{}` that type", column.name)),
@@ -101,7 +103,7 @@ fn unknown_type(relation: &Relation, unknown: &[&str]) -> Option<Diagnostic> {
                         if unknown.contains(&c.name.as_str()) {
                             "Type".into()
                         } else {
-                            types::compact_type_text(&c.ty.0.to_string())
+                            types::compact_type_text(&c.ty.stream().to_string())
                         }
                     )
                 })

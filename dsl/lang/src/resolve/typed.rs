@@ -91,7 +91,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
             };
             types
                 .is_complete(ty)
-                .then(|| (name.clone(), InferredType { ty: Tokens(types.tokens(ty)), known }))
+                .then(|| (name.clone(), InferredType { ty: Tokens::new(types.tokens(ty)), known }))
         };
         vars.iter().filter_map(entry).collect()
     };
@@ -131,7 +131,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
                 given.iter().for_each(|given| _ = env.types.unify(given, place));
             }
             if env.types.is_complete(&ty) || env.types.is_integer(&ty) {
-                out.args.insert(arg.leaf, Tokens(env.types.tokens(&ty)));
+                out.args.insert(arg.leaf, Tokens::new(env.types.tokens(&ty)));
             }
         }
     }
@@ -142,7 +142,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
 fn given(e: &Expr, arg: &Expr, ty: &Ty) -> Option<Ty> {
     use AggregateFn::*;
     let [Hole::Aggregate(a)] = &e.holes[..] else { return None };
-    if a.args.last()?.leaf != arg.leaf || e.tokens.0.to_string() != "__hole0" {
+    if a.args.last()?.leaf != arg.leaf || e.tokens.stream().to_string() != "__hole0" {
         return None;
     }
     match a.function {
@@ -153,9 +153,9 @@ fn given(e: &Expr, arg: &Expr, ty: &Ty) -> Option<Ty> {
 }
 
 fn parse(types: &Types, tokens: &Tokens) -> Ty {
-    match syn::parse2::<syn::Type>(tokens.0.clone()) {
+    match syn::parse2::<syn::Type>(tokens.stream().clone()) {
         Ok(ty) => types.parse(&ty),
-        Err(_) => Ty::Opaque(tokens.0.clone()),
+        Err(_) => Ty::Opaque(tokens.stream().clone()),
     }
 }
 
@@ -190,15 +190,15 @@ struct Leaves(BTreeMap<u32, Parsed>);
 
 impl Visit<'_> for Leaves {
     fn expr(&mut self, e: &Expr) {
-        if let Ok(parsed) = syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
-            self.0.insert(e.leaf.0, Parsed::Expr(Box::new(parsed)));
+        if let Some(parsed) = e.tokens.expr() {
+            self.0.insert(e.leaf.0, Parsed::Expr(Box::new(parsed.clone())));
         }
         self.walk_expr(e);
     }
 
     fn pattern(&mut self, p: &Pattern) {
         if let Pattern::Nested(n) = p
-            && let Ok(parsed) = syn::Pat::parse_multi_with_leading_vert.parse2(n.tokens.0.clone())
+            && let Ok(parsed) = syn::Pat::parse_multi_with_leading_vert.parse2(n.tokens.stream().clone())
         {
             self.0.insert(n.leaf.0, Parsed::Pat(Box::new(parsed)));
         }

@@ -114,9 +114,9 @@ pub(super) fn typed(tokens: &[TokenTree]) -> Result<(&[TokenTree], Option<Consta
         [] => return Err(Diagnostic::error("syntax", tokens[at].span(), "expected a value after `=`")),
         [TokenTree::Literal(literal)] => match millis(literal)? {
             Some(millis) => Constant::Millis(millis),
-            None => Constant::Rust(Tokens(TokenTree::from(literal.clone()).into())),
+            None => Constant::Rust(Tokens::new(TokenTree::from(literal.clone()).into())),
         },
-        tokens => Constant::Rust(Tokens(tokens.iter().cloned().collect())),
+        tokens => Constant::Rust(Tokens::new(tokens.iter().cloned().collect())),
     };
     Ok((&tokens[..at], Some(value)))
 }

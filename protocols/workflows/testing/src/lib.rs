@@ -300,7 +300,7 @@ impl Simulations {
 /// Formats a request and its response.
 fn line(protocol: &dyn Protocol, end: &RunEnd<'_>, call: &Call) -> String {
     let known = |what: String, bytes: &[u8]| {
-        let schema = protocol.functions().and_then(|functions| functions.inside(&what));
+        let schema = protocol.functions.as_deref().and_then(|functions| functions.inside(&what));
         let text =
             schema.and_then(|schema| Some(schema.print(&kept::decode_value(&schema, bytes).ok()?, &[])));
         text.unwrap_or_else(|| format!("{} bytes", bytes.len()))

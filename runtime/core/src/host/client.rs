@@ -302,7 +302,7 @@ impl<S: Sock> Client<S> {
         session: u64,
         now: Duration,
     ) -> Client<S> {
-        let requests = protocol.requests();
+        let requests = protocol.requests.clone();
         let mut roles: Vec<u16> =
             requests.iter().flat_map(|r| r.answered_by.iter().copied().chain([r.role])).collect();
         roles.sort_unstable();
@@ -321,7 +321,7 @@ impl<S: Sock> Client<S> {
                 watched: r.gone.is_some(),
                 by: r.by.is_some(),
                 route: r.route,
-                is_per_shard: protocol.per_shard_requests().contains(&r.tag),
+                is_per_shard: protocol.per_shard_requests.contains(&r.tag),
             });
         }
         // Start the round robin so that instance 0 is next.
@@ -335,7 +335,7 @@ impl<S: Sock> Client<S> {
             layout,
             directory: Directory::default(),
             frame_bytes,
-            is_sharded: protocol.is_sharded(),
+            is_sharded: protocol.is_sharded,
             follows: false,
             offer: None,
             handshakes: 0,
@@ -344,7 +344,7 @@ impl<S: Sock> Client<S> {
             remotes,
             epoch: None,
             numbers_are_timestamps: protocol.request_numbers_are_timestamps
-                && protocol.requests().iter().any(|request| request.resend),
+                && protocol.requests.iter().any(|request| request.resend),
             open: 0,
             done: Vec::new(),
             thread: None,

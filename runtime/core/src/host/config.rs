@@ -1,7 +1,7 @@
 //! The settings of a host.
 
-use super::{SpeculationConfig, clock};
-use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of, votes};
+use super::SpeculationConfig;
+use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of};
 use crate::session::directory::Directory;
 use crate::session::extent::{Extent, PeerIncarnation};
 use crate::session::hello::{self, Dialler};
@@ -141,24 +141,27 @@ impl Config {
         incarnation: u64,
         boot: u64,
     ) -> Config {
-        let requests = protocol.requests();
+        let requests = protocol.requests.clone();
         let mut resend = vec![false; requests.iter().map(|r| usize::from(r.tag) + 1).max().unwrap_or(0)];
         let mut early_answers = resend.clone();
         for request in &requests {
             let tag = usize::from(request.tag);
             (resend[tag], early_answers[tag]) = (request.resend, request.early);
         }
-        let early = |name: &str| protocol.functions().is_some_and(|functions| functions.bounds(name).early);
+        let early =
+            |name: &str| protocol.functions.as_deref().is_some_and(|functions| functions.bounds(name).early);
         let me = layout.index(position).0;
         Config {
             names,
-            roles: (0..layout.nodes()).filter_map(|node| Some(layout.position(NodeIndex(node))?.role)).collect(),
+            roles: (0..layout.nodes())
+                .filter_map(|node| Some(layout.position(NodeIndex(node))?.role))
+                .collect(),
             votes: protocol.role_infos.iter().map(|role| role.votes).collect(),
             me,
             partitions: layout.roles[usize::from(position.role)].partitions,
             agreed_params: 0,
             has_diverged: false,
-            request_time: protocol.request_time(),
+            request_time: protocol.request_time,
             deployment: 0,
             version: Version::new(protocol, Dialler::Node(me)),
             layout: hello::layout_hash(layout),
@@ -166,13 +169,13 @@ impl Config {
             address: None,
             incarnation,
             replaced: false,
-            fate: fate_of(&protocol.role_infos(), layout, NodeIndex(me)),
+            fate: fate_of(&protocol.role_infos, layout, NodeIndex(me)),
             boot,
             resend,
             early_answers,
             gone: requests.iter().filter_map(|r| Some((r.tag, r.gone?))).collect(),
             numbers_are_timestamps: protocol.request_numbers_are_timestamps,
-            early: protocol.calls().iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
+            early: protocol.calls.iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
             limits: Limits::default(),
             requests_per_round: None,
             guests: usize::MAX,

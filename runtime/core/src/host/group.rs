@@ -30,7 +30,7 @@ pub struct GroupPolicy {
 impl GroupPolicy {
     /// The policy of a role's nodes.
     pub fn of(protocol: &dyn Protocol, layout: &Layout, role: u16) -> GroupPolicy {
-        let infos = protocol.role_infos();
+        let infos = protocol.role_infos;
         let whole = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
         if !infos[usize::from(role)].shares_fate {
             return GroupPolicy::default();
@@ -68,7 +68,7 @@ fn is_divided_by_key(protocol: &dyn Protocol, roles: &[u16]) -> bool {
     durable.iter().all(|one| one.role == durable[0].role && is_keyed(one.tag) && !one.purpose.is_of_channel())
         // Rules that recover from a loss expect all of the instance's state to be gone.
         && !roles.iter().any(|&role| protocol.role(role).reads_replaced)
-        && !protocol.copies().iter().any(|copy| roles.contains(&copy.role))
+        && !protocol.copies.iter().any(|copy| roles.contains(&copy.role))
 }
 
 impl<O: Environment> Host<O> {

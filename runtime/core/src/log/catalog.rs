@@ -56,7 +56,7 @@ pub(super) type Firsts<'a> = dyn Fn(&str, usize) -> Option<Vec<u8>> + 'a;
 impl Catalog {
     /// The catalog of one role of a protocol.
     pub fn of(protocol: &dyn Protocol, role: u16) -> Catalog {
-        let relations = protocol.logged().into_iter().filter(|logged| logged.role == role);
+        let relations = protocol.logged.clone().into_iter().filter(|logged| logged.role == role);
         let relations = relations.map(|logged| Relation {
             name: logged.name.to_string(),
             tag: logged.tag.into(),
@@ -66,7 +66,7 @@ impl Catalog {
         let relations: Vec<Relation> = relations.chain(copies::markers(protocol, role)).collect();
         let roles = match relations.is_empty() {
             true => Vec::new(),
-            false => protocol.roles().iter().map(|role| role.to_string()).collect(),
+            false => protocol.roles.iter().map(|role| role.to_string()).collect(),
         };
         Catalog { roles, relations }
     }
@@ -117,10 +117,16 @@ impl Catalog {
         let (mut problems, mut dropped, mut relations) = (Vec::new(), Vec::new(), BTreeMap::new());
         for old in self.relations.iter().filter(|old| old.tag != copies::MARKER) {
             let (name, found) = (&old.name, other.relations.iter().find(|new| new.name == old.name));
-            let mut missed = found.is_none().then(|| other.misses(name, self.purpose(name))).flatten().or_else(|| stranded(name));
+            let mut missed = found
+                .is_none()
+                .then(|| other.misses(name, self.purpose(name)))
+                .flatten()
+                .or_else(|| stranded(name));
             if found.is_none() {
                 dropped.push(format!("`{name}` is dropped"));
-                let may_drop = matches!(self.purpose(name), Purpose::Receipts(_)) || migrations.drops(name, None) || is_elsewhere(name);
+                let may_drop = matches!(self.purpose(name), Purpose::Receipts(_))
+                    || migrations.drops(name, None)
+                    || is_elsewhere(name);
                 missed = missed.or_else(|| (!may_drop).then(|| migrations::undeclared(name, None)));
             }
             let is_gone =

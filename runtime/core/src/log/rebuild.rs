@@ -208,7 +208,7 @@ impl Recovered {
         speculates: bool,
     ) -> Result<(Vec<String>, Option<RecoveredHistory>), RebuildError> {
         let catalog = Catalog::of(protocol, role);
-        let (same, logged) = (catalog.encode(), protocol.logged());
+        let (same, logged) = (catalog.encode(), protocol.logged.clone());
         // A new column gets its declared default, or else the value in a new node, which is a variable's initial value.
         let firsts = |name: &str, column: usize| {
             let relation = logged.iter().find(|l| l.role == role && l.name == name)?;
@@ -220,7 +220,7 @@ impl Recovered {
             Some(out)
         };
         let (migrations, mut changes) =
-            (Migrations::of(protocol, protocol.roles()[usize::from(role)]), Vec::new());
+            (Migrations::of(protocol, protocol.roles[usize::from(role)]), Vec::new());
         let mut translations: Vec<(usize, Option<Translation>)> = Vec::new();
         for (from, written) in self.used_catalogs() {
             let translation = match *written == same {

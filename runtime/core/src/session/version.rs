@@ -36,7 +36,7 @@ pub struct Exchanged {
 impl Version {
     /// The version of `protocol` for a node, a client or a tool. A tool has neither messages nor requests.
     pub fn new(protocol: &dyn Protocol, who: Dialler) -> Version {
-        let mut version = Version { fingerprint: protocol.fingerprint(), ..Version::default() };
+        let mut version = Version { fingerprint: protocol.fingerprint, ..Version::default() };
         // Roles, delivery and routing must agree too. The declaration's text covers them all.
         let describe = |name: &str, declared: &str, rest: String, types: Vec<&Schema>| {
             let hash = Schema::fingerprint(&format!("{declared}{rest}"), types);
@@ -48,10 +48,9 @@ impl Version {
                 describe(m.name, m.declaration, format!("{} {}", m.tag, m.role), types)
             };
             // Call results and `gone` notices do not come from other nodes.
-            let answers = protocol.calls().into_iter().flat_map(|call| [call.done, call.failed]);
-            let outside: Vec<u16> =
-                answers.chain(protocol.requests().iter().filter_map(|r| r.gone)).collect();
-            let all = protocol.messages();
+            let answers = protocol.calls.clone().into_iter().flat_map(|call| [call.done, call.failed]);
+            let outside: Vec<u16> = answers.chain(protocol.requests.iter().filter_map(|r| r.gone)).collect();
+            let all = protocol.messages.clone();
             let between = all.iter().filter(|m| !outside.contains(&m.tag));
             version.messages = bounded(between.map(message).collect());
         }
@@ -63,7 +62,7 @@ impl Version {
                     format!("{} {} {} {:?} {:?}{watched}", r.tag, r.role, r.resend, r.by, r.answered_by);
                 describe(r.name, r.declaration, rest, types)
             };
-            version.requests = bounded(protocol.requests().iter().map(request).collect());
+            version.requests = bounded(protocol.requests.iter().map(request).collect());
         }
         version
     }

@@ -3,9 +3,9 @@
 use super::Planner;
 use crate::rescale::error::{RescaleError, Result, refused};
 use crate::rescale::read::{Name, OldNode};
-use anabranch_core::node::Purpose;
 use crate::store::StoreError;
 use anabranch_core::log::Catalog;
+use anabranch_core::node::Purpose;
 use anabranch_core::node::{Layout, NodePosition, RoleLayout};
 use anabranch_core::session::extent::Extent;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +66,7 @@ impl Planner<'_> {
     pub(super) fn family(&self, role: &str) -> Option<u16> {
         let whole =
             self.nodes.iter().find_map(|node| node.program.wholes.get(role)).map_or(role, String::as_str);
-        if let Some(same) = self.protocol.roles().iter().position(|name| *name == whole) {
+        if let Some(same) = self.protocol.roles.iter().position(|name| *name == whole) {
             return Some(self.whole(same as u16));
         }
         // Earlier releases did not record their parts, so the tables decide.
@@ -74,7 +74,7 @@ impl Planner<'_> {
             self.nodes.iter().any(|node| node.name.role == role && node.relations.contains_key(name))
         };
         let mut matches: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
-        for new in self.protocol.logged().into_iter().filter(|new| has(new.name)) {
+        for new in self.protocol.logged.clone().into_iter().filter(|new| has(new.name)) {
             matches.entry(self.whole(new.role)).or_default().insert(new.name);
         }
         let most = matches.values().map(BTreeSet::len).max()?;
@@ -98,15 +98,15 @@ impl Planner<'_> {
     /// Fails if a role that may have durable state has no data directory at all.
     fn check_all_roles_found(&self) -> Result<()> {
         let is_durable = |name: &str| {
-            let role = self.protocol.roles().iter().position(|known| *known == name);
+            let role = self.protocol.roles.iter().position(|known| *known == name);
             role.is_some_and(|role| !Catalog::of(self.protocol, role as u16).is_empty())
         };
         let mut expected =
             BTreeSet::from_iter(self.nodes.iter().flat_map(|node| &node.roles).map(String::as_str));
-        let is_same = self.from == self.protocol.name();
+        let is_same = self.from == self.protocol.name;
         if expected.is_empty() && !self.nodes.is_empty() {
             let wholes =
-                (0..self.protocol.roles().len() as u16).filter(|role| is_same || self.whole(*role) == *role);
+                (0..self.protocol.roles.len() as u16).filter(|role| is_same || self.whole(*role) == *role);
             expected.extend(wholes.map(|role| self.role_name(role)));
         }
         let is_found = |role: &str| self.nodes.iter().any(|node| node.name.role == role);
@@ -187,8 +187,8 @@ impl Planner<'_> {
                 stray.node_dir.display()
             ));
         }
-        if let Some(role) = self.protocol.roles().iter().position(|role| *role == name) {
-            for node in nodes.iter().filter(|node| node.program.is_sharded == self.protocol.is_sharded()) {
+        if let Some(role) = self.protocol.roles.iter().position(|role| *role == name) {
+            for node in nodes.iter().filter(|node| node.program.is_sharded == self.protocol.is_sharded) {
                 let checked = node.samples.check(
                     self.protocol,
                     role as u16,

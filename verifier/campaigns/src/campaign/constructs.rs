@@ -137,7 +137,7 @@ fn declared(head: &Relation, add: &mut dyn FnMut(&str)) {
         }
     }
     for column in &head.columns {
-        match column.ty.0.to_string().replace(' ', "").as_str() {
+        match column.ty.stream().to_string().replace(' ', "").as_str() {
             "String" => add("String"),
             "i64" => add("i64"),
             "Spot" => add("alias"),

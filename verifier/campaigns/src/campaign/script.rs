@@ -134,7 +134,7 @@ pub fn generate(
             let relation = *rng.pick(&inputs);
             // A client never reuses a request id.
             let req = 100 * number + arrived.len();
-            let row = relation.columns.iter().map(|c| value(rng, &c.ty.0.to_string(), req)).collect();
+            let row = relation.columns.iter().map(|c| value(rng, &c.ty.stream().to_string(), req)).collect();
             arrived.push((relation.name.clone(), row));
         }
     }

@@ -138,7 +138,7 @@ fn with_column(rule: &Rule, index: usize, template: &str) -> Option<Rule> {
 
 /// A template with the expression in place of its `_`. Only the tokens are right, which is enough to print it.
 fn wrapped(e: &Expr, template: &str) -> Expr {
-    let inner = e.tokens.0.to_string();
+    let inner = e.tokens.stream().to_string();
     let text = template.replace("(_)", &format!("({inner})")).replace("=> _", &format!("=> {inner}"));
-    Expr { tokens: Tokens(text.parse().expect("a template is made of tokens")), var: None, ..e.clone() }
+    Expr { tokens: Tokens::new(text.parse().expect("a template is made of tokens")), var: None, ..e.clone() }
 }

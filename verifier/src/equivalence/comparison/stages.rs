@@ -143,7 +143,7 @@ fn needs_three(c: &Comparison<'_>) -> bool {
         c.base.has_peers(RoleId(id)) && instances.unwrap_or_else(|| c.base.several_instances(&role.name)) > 1
     });
     let mut words = BTreeSet::new();
-    c.base.rules.iter().flat_map(query::exprs).for_each(|e| idents(&e.tokens.0, &mut words));
+    c.base.rules.iter().flat_map(query::exprs).for_each(|e| idents(e.tokens.stream(), &mut words));
     !c.is_finite || has_peers || words.contains("majority")
 }
 

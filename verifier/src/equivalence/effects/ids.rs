@@ -47,7 +47,7 @@ impl<'p> IdColumns<'p> {
     }
 
     fn insert(&mut self, relation: &'p Relation, column: &'p Column) {
-        self.columns.insert((stem(relation), column.name.as_str()), column.ty.0.to_string() == "Id");
+        self.columns.insert((stem(relation), column.name.as_str()), column.ty.stream().to_string() == "Id");
     }
 
     fn propagate(&mut self) {
@@ -67,7 +67,7 @@ impl<'p> IdColumns<'p> {
                     let RelationKind::Request(request) = &protocol.relation(*rel).kind else { continue };
                     for (arg, column) in args.iter().zip(&request.reply) {
                         if self.depends(arg, &variables) {
-                            idents(&column.ty.0, &mut self.returned);
+                            idents(column.ty.stream(), &mut self.returned);
                             self.returned.insert("Id".into());
                         }
                     }
@@ -81,7 +81,7 @@ impl<'p> IdColumns<'p> {
                     RelationKind::Timer(timer) => self.variables(&timer.rows).contains(column.name.as_str()),
                     RelationKind::Request(_) => {
                         let mut words = BTreeSet::new();
-                        idents(&column.ty.0, &mut words);
+                        idents(column.ty.stream(), &mut words);
                         !words.is_disjoint(&self.returned)
                     }
                     _ => false,

@@ -199,7 +199,7 @@ impl<'r> Body<'r> {
 }
 
 fn range(e: &PExpr) -> bool {
-    matches!(e, PExpr::Rust(e) if syn::parse2(e.expr.tokens.0.clone()).is_ok_and(|e| is_range(&e)))
+    matches!(e, PExpr::Rust(e) if e.expr.tokens.expr().is_some_and(is_range))
 }
 
 /// The variables that can be recovered from an expression's value. An id from `unique()` determines its binding.
@@ -209,11 +209,11 @@ pub fn recoverable_slots(e: &PExpr) -> Vec<Slot> {
         PExpr::Found(..) | PExpr::Missing(_) | PExpr::Sound(_) => vec![],
         PExpr::Rust(e) => {
             if let ([Hole::Unique { binding, .. }], "__hole0") =
-                (&e.holes[..], e.expr.tokens.0.to_string().as_str())
+                (&e.holes[..], e.expr.tokens.stream().to_string().as_str())
             {
                 return binding.clone();
             }
-            let parsed = syn::parse2::<syn::Expr>(e.expr.tokens.0.clone());
+            let parsed = e.expr.tokens.expr();
             let names = parsed.map(|parsed| recoverable_names(&parsed, &|_, _| false)).unwrap_or_default();
             let slot = |n: &String| e.expr.vars.iter().position(|v| v == n).map(|i| e.vars[i]);
             names.iter().filter_map(slot).collect()

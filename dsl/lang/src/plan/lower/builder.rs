@@ -81,8 +81,12 @@ impl<'a> Builder<'a> {
             K::Table => Class::Table,
             K::Var(first) => {
                 let owned = |e: &ir::Expr| {
-                    let types = relation.columns.iter().map(|column| &column.ty.0);
-                    super::translate::owned_text(self.protocol, e, &ir::Tokens(quote::quote!((#(#types),*))))
+                    let types = relation.columns.iter().map(|column| column.ty.stream());
+                    super::translate::owned_text(
+                        self.protocol,
+                        e,
+                        &ir::Tokens::new(quote::quote!((#(#types),*))),
+                    )
                 };
                 Class::Var(first.as_ref().map(|e| constant(owned(e).as_ref().unwrap_or(e))))
             }

@@ -71,7 +71,7 @@ impl Builder<'_> {
         let protocol = self.protocol;
         let needs_only_prefix = |e: &ir::Expr| {
             let bound = e.vars.iter().all(|v| scope.names.contains_key(v));
-            e.holes.is_empty() && bound && expr::is_call_free(&e.tokens.0)
+            e.holes.is_empty() && bound && expr::is_call_free(e.tokens.stream())
         };
         let mut all: Vec<(Vec<&ir::Expr>, &ir::Expr, ir::Tokens)> = vec![];
         let rules: Vec<&ir::Rule> = self.indexed.in_block(Some(group)).collect();
@@ -80,8 +80,8 @@ impl Builder<'_> {
             let mut conditions: Vec<&ir::Expr> = vec![];
             let ends = rule.body[own..].iter().any(|literal| match literal {
                 ir::Literal::If(e) if needs_only_prefix(e) => {
-                    if expr::may_fail(&e.tokens.0) {
-                        all.push((conditions.clone(), e, ir::Tokens(quote!(bool))));
+                    if expr::may_fail(e.tokens.stream()) {
+                        all.push((conditions.clone(), e, ir::Tokens::new(quote!(bool))));
                     }
                     conditions.push(e);
                     false
@@ -90,7 +90,7 @@ impl Builder<'_> {
                 _ => true,
             });
             for (e, ty) in typed_exprs(protocol, &rule.head) {
-                if !ends && needs_only_prefix(e) && expr::may_fail(&e.tokens.0) {
+                if !ends && needs_only_prefix(e) && expr::may_fail(e.tokens.stream()) {
                     all.push((conditions.clone(), e, ty));
                 }
             }
@@ -139,7 +139,7 @@ impl Builder<'_> {
                         .map(|(own, e)| type_of(own).or_else(|| inferred(e)))
                         .collect();
                     use ir::AggregateFn as F;
-                    let whole = e.tokens.0.to_string() == "__hole0";
+                    let whole = e.tokens.stream().to_string() == "__hole0";
                     if whole
                         && matches!(a.function, F::Sum | F::Min | F::Max | F::Choose)
                         && types[0].is_none()
@@ -296,7 +296,7 @@ impl Builder<'_> {
                 }
                 if scope.state {
                     let single = ir::Expr { holes: vec![hole.clone()], vars: vec![], var: None, ..e.clone() };
-                    let single = ir::Expr { tokens: ir::Tokens(quote!(__hole0)), ..single };
+                    let single = ir::Expr { tokens: ir::Tokens::new(quote!(__hole0)), ..single };
                     if let PExpr::Var(slot) = self.expr(scope, &single) {
                         looked_up.insert((e.leaf, i), slot);
                         if !group.contains(&slot) {
@@ -346,7 +346,7 @@ impl Builder<'_> {
                 ir::Hole::Random => Hole::Random { binding: names.values().copied().collect() },
             });
         }
-        if let ([Hole::Slot(slot)], "__hole0") = (&holes[..], e.tokens.0.to_string().as_str()) {
+        if let ([Hole::Slot(slot)], "__hole0") = (&holes[..], e.tokens.stream().to_string().as_str()) {
             return PExpr::Var(*slot);
         }
         let vars = e.vars.iter().map(|v| names[v]).collect();
@@ -462,12 +462,12 @@ fn aggregates(e: &ir::Expr) -> bool {
 fn result_type(f: &AggregateColumn) -> Option<ir::Tokens> {
     use ir::AggregateFn as F;
     match f.function {
-        F::Count | F::CountDistinct | F::Index | F::IndexBy => Some(ir::Tokens(quote!(u64))),
+        F::Count | F::CountDistinct | F::Index | F::IndexBy => Some(ir::Tokens::new(quote!(u64))),
         F::Sum | F::Min | F::Max | F::Choose | F::FirstGap => f.args[0].clone(),
         F::MinBy | F::MaxBy => f.args[1].clone(),
         F::Collect => f.args[0].as_ref().map(|ty| {
-            let ty = &ty.0;
-            ir::Tokens(quote!(Vec<#ty>))
+            let ty = ty.stream();
+            ir::Tokens::new(quote!(Vec<#ty>))
         }),
     }
 }

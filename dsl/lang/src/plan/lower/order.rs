@@ -281,7 +281,9 @@ fn harmless(lit: &Lit) -> bool {
     fn expr(e: &PExpr) -> bool {
         let PExpr::Rust(e) = e else { return true };
         let keys = |hole: &Hole| !matches!(hole, Hole::Lookup { key, .. } if !key.iter().all(expr));
-        expr::is_call_free(&e.expr.tokens.0) && !expr::may_fail(&e.expr.tokens.0) && e.holes.iter().all(keys)
+        expr::is_call_free(e.expr.tokens.stream())
+            && !expr::may_fail(e.expr.tokens.stream())
+            && e.holes.iter().all(keys)
     }
     matches!(lit, Lit::If(e) | Lit::Let(_, e) if expr(e))
 }

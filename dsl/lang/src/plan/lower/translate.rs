@@ -213,7 +213,7 @@ impl Builder<'_> {
         }
         let vars = e.vars.iter().map(|v| scope.bound(v)).collect();
         let holes: Vec<Hole> = e.holes.iter().map(|h| self.hole(scope, h)).collect();
-        if let ([Hole::Slot(slot)], "__hole0") = (&holes[..], e.tokens.0.to_string().as_str()) {
+        if let ([Hole::Slot(slot)], "__hole0") = (&holes[..], e.tokens.stream().to_string().as_str()) {
             return PExpr::Var(*slot);
         }
         PExpr::Rust(RustExpr {
@@ -268,18 +268,18 @@ impl Builder<'_> {
             [one] => one.clone(),
             all => all
                 .iter()
-                .map(|ty| ty.as_ref().map(|t| t.0.clone()))
+                .map(|ty| ty.as_ref().map(|t| t.stream().clone()))
                 .collect::<Option<Vec<_>>>()
-                .map(|all| ir::Tokens(quote!((#(#all),*)))),
+                .map(|all| ir::Tokens::new(quote!((#(#all),*)))),
         };
-        let result = scope.hidden("found", ty.map(|ty| ir::Tokens(option(&ty))));
+        let result = scope.hidden("found", ty.map(|ty| ir::Tokens::new(option(&ty))));
         scope.body.push(Lit::Lookup { rel, key: slots, values, result });
         result
     }
 }
 
 fn option(ty: &ir::Tokens) -> proc_macro2::TokenStream {
-    let ty = &ty.0;
+    let ty = ty.stream();
     quote!(Option<#ty>)
 }
 
@@ -295,7 +295,7 @@ pub fn with_strings(protocol: &ir::Protocol, tokens: &ir::Tokens, ty: &ir::Token
         let mut ty = ty.clone();
         for _ in &protocol.aliases {
             let alias = protocol.aliases.iter().find(|alias| alias.name == quote!(#ty).to_string());
-            ty = alias.and_then(|alias| syn::parse2(alias.ty.0.clone()).ok()).unwrap_or(ty);
+            ty = alias.and_then(|alias| syn::parse2(alias.ty.stream().clone()).ok()).unwrap_or(ty);
         }
         let end = |block: &mut syn::Block| match block.stmts.last_mut() {
             Some(syn::Stmt::Expr(e, None)) => own(protocol, e, &ty),
@@ -340,17 +340,17 @@ pub fn with_strings(protocol: &ir::Protocol, tokens: &ir::Tokens, ty: &ir::Token
             _ => false,
         }
     }
-    if !tokens.0.to_string().contains('"') {
+    if !tokens.stream().to_string().contains('"') {
         return None;
     }
-    let mut e = syn::parse2(tokens.0.clone()).ok()?;
-    own(protocol, &mut e, &syn::parse2(ty.0.clone()).ok()?).then(|| ir::Tokens(quote!(#e)))
+    let mut e = tokens.expr()?.clone();
+    own(protocol, &mut e, &syn::parse2(ty.stream().clone()).ok()?).then(|| ir::Tokens::new(quote!(#e)))
 }
 
 /// The type of an expression that is exactly `random()` or `now_ms()`.
 fn generated_type(e: &ir::Expr) -> Option<ir::Tokens> {
-    match (&e.holes[..], e.tokens.0.to_string().as_str()) {
-        ([ir::Hole::Random | ir::Hole::NowMs], "__hole0") => Some(ir::Tokens(quote!(u64))),
+    match (&e.holes[..], e.tokens.stream().to_string().as_str()) {
+        ([ir::Hole::Random | ir::Hole::NowMs], "__hole0") => Some(ir::Tokens::new(quote!(u64))),
         _ => None,
     }
 }

@@ -10,7 +10,7 @@ use crate::node::{CopyInfo, Protocol};
 
 /// The markers of a role's copied views.
 pub(super) fn markers(protocol: &dyn Protocol, role: u16) -> impl Iterator<Item = Relation> {
-    let views = protocol.copies().iter().filter(move |copy| copy.role == role && !copy.rules.is_empty());
+    let views = protocol.copies.iter().filter(move |copy| copy.role == role && !copy.rules.is_empty());
     views.map(|copy| Relation {
         name: marker_name(copy),
         tag: MARKER,
@@ -29,7 +29,7 @@ fn marker_name(copy: &CopyInfo) -> String {
 impl Catalog {
     /// Why `protocol` must not start with rows of `table` that were written under this catalog.
     pub(in crate::log) fn stranded(&self, table: &str, protocol: &dyn Protocol, role: u16) -> Option<String> {
-        let mut copies = protocol.copies().iter().filter(|copy| copy.role == role);
+        let mut copies = protocol.copies.iter().filter(|copy| copy.role == role);
         copies.find_map(|copy| self.uncopied(table, copy)).or_else(|| self.moved(table, protocol, role))
     }
 
@@ -73,7 +73,7 @@ impl Catalog {
 
     /// Whether a table is a copy from another part, or has been copied to the part that keeps it now.
     pub(in crate::log) fn is_elsewhere(&self, table: &str, protocol: &dyn Protocol, role: u16) -> bool {
-        self.has(&format!("{table}_to_{}_log_have", protocol.roles()[usize::from(role)]))
+        self.has(&format!("{table}_to_{}_log_have", protocol.roles[usize::from(role)]))
             || other_holder(table, protocol, role)
                 .is_some_and(|holder| self.has(&format!("{table}_to_{holder}_log_kept")))
     }
@@ -85,10 +85,10 @@ impl Catalog {
 
 /// The part that has a durable table, if `role` does not.
 fn other_holder(table: &str, protocol: &dyn Protocol, role: u16) -> Option<&'static str> {
-    let infos = protocol.role_infos();
+    let infos = protocol.role_infos;
     let family = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
-    let tables = protocol.tables().into_iter().filter(|info| info.durable && info.name == table);
+    let tables = protocol.tables.clone().into_iter().filter(|info| info.durable && info.name == table);
     let holders =
         Vec::from_iter(tables.map(|info| info.role).filter(|holder| family(*holder) == family(role)));
-    holders.first().filter(|_| !holders.contains(&role)).map(|holder| protocol.roles()[usize::from(*holder)])
+    holders.first().filter(|_| !holders.contains(&role)).map(|holder| protocol.roles[usize::from(*holder)])
 }

@@ -13,13 +13,13 @@ pub struct Migrations {
 impl Migrations {
     /// Those of the role with this name, or of the role that it is a part of.
     pub fn of(protocol: &dyn Protocol, role: &str) -> Migrations {
-        let whole = protocol.roles().iter().zip(protocol.role_infos()).find(|(name, _)| **name == role);
+        let whole = protocol.roles.iter().zip(protocol.role_infos).find(|(name, _)| **name == role);
         let whole =
-            whole.and_then(|(_, info)| info.whole).map_or(role, |whole| protocol.roles()[usize::from(whole)]);
-        let declared = protocol.declarations().migrations.iter().filter(|migration| migration.role == whole);
+            whole.and_then(|(_, info)| info.whole).map_or(role, |whole| protocol.roles[usize::from(whole)]);
+        let declared = protocol.migrations.iter().filter(|migration| migration.role == whole);
         Migrations {
             declared: declared.copied().collect(),
-            current: protocol.logged().iter().map(|l| l.name).collect(),
+            current: protocol.logged.iter().map(|l| l.name).collect(),
         }
     }
 

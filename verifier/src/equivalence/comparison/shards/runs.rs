@@ -97,16 +97,16 @@ impl Pair {
         params: &BTreeMap<String, Value>,
     ) -> Result<Pair, SetupError> {
         let tester = |side: usize| {
-            let (mut params, declared) = (params.clone(), protocols[side].params());
+            let (mut params, declared) = (params.clone(), protocols[side].params.clone());
             params.retain(|name, _| declared.iter().any(|param| param.name == name));
             let tester = Tester::new(protocols[side], layouts[side].clone(), params);
             tester.map(Tester::for_comparison).map_err(|problems| SetupError::Scope(problems.join("\n")))
         };
-        let [theirs, ours] = protocols.map(|protocol| protocol.requests());
+        let [theirs, ours] = protocols.map(|protocol| protocol.requests.clone());
         let fits = |(a, b): (&RequestInfo, &RequestInfo)| {
             a.name == b.name
                 && a.reply == b.reply
-                && (a.args == b.args || protocols[1].per_shard_requests().contains(&b.tag))
+                && (a.args == b.args || protocols[1].per_shard_requests.contains(&b.tag))
         };
         if theirs.len() != ours.len() || !theirs.iter().zip(&ours).all(fits) {
             return Err(SetupError::Incomparable(format!(
@@ -155,7 +155,7 @@ impl Pair {
     }
 
     pub fn is_per_shard(&self, tag: u16) -> bool {
-        self.testers[1].protocol.per_shard_requests().contains(&self.request(tag)[1].tag)
+        self.testers[1].protocol.per_shard_requests.contains(&self.request(tag)[1].tag)
     }
 
     /// The names of the requests that are routed by a key.
@@ -297,7 +297,7 @@ impl Pair {
     /// Describes a run of the sharded protocol, one request per line. `theirs` is the original's run of a sequence.
     pub fn describe(&self, ours: &Run, theirs: Option<&Run>) -> String {
         let (shapes, mut out) = (&self.testers[0].shapes, String::new());
-        let [base, derived] = self.testers.each_ref().map(|tester| tester.protocol.name());
+        let [base, derived] = self.testers.each_ref().map(|tester| tester.protocol.name);
         for (i, (call, response)) in ours.calls.iter().zip(&ours.responses).enumerate() {
             let info = shapes.request(call.tag);
             let text = |response: &Response| match response {
