@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 /// The name of `protocol` if it belongs to the library. Empty for a user's protocol, which may have the same name.
 fn in_library(protocol: &dyn Protocol) -> &str {
-    let home = protocol.module.strip_prefix("anabranch_").and_then(|path| path.split("::").next());
+    let module = protocol.module;
+    let path = module.strip_prefix("anabranch_protocols::").or(module.strip_prefix("anabranch_"));
+    let home = path.and_then(|path| path.split("::").next());
     if home.is_some_and(|home| protocol.name.starts_with(home)) { protocol.name } else { "" }
 }
 

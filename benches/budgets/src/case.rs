@@ -74,7 +74,7 @@ impl Case<'_> {
     fn warm_up(&self) -> Result<(Cluster, &'static dyn Protocol)> {
         let (protocol, workload) = match self.protocol {
             "two_pc" => (
-                anabranch_two_pc::two_pc::protocol(),
+                anabranch_protocols::two_pc::two_pc::protocol(),
                 include_str!("../../../protocols/two_pc/workload.toml"),
             ),
             "multi_paxos" => (

@@ -101,8 +101,8 @@ pub fn complete() -> [Pair; 2] {
     [
         Pair {
             name: "two_pc",
-            original: anabranch_two_pc::two_pc::protocol(),
-            scaled: scaled!(anabranch_two_pc, "protocols/two_pc", two_pc_scaled),
+            original: anabranch_protocols::two_pc::two_pc::protocol(),
+            scaled: scaled!(anabranch_protocols::two_pc, "protocols/two_pc", two_pc_scaled),
             workload: include_str!("../../../protocols/two_pc/workload.toml"),
         },
         Pair {

@@ -9,7 +9,7 @@ use anabranch::deploy::{Deployment, Durability};
 use anabranch_measure::gain::Spread;
 use anabranch_measure::page::{Chart, to_svg};
 use anabranch_measure::report::median;
-use anabranch_two_pc::two_pc;
+use anabranch_protocols::two_pc::two_pc;
 use anyhow::Result;
 use chain::Chain;
 use serde_json::json;

@@ -39,19 +39,19 @@ fn is_active(bug: Bug) -> bool {
     ACTIVE_BUG.load(Ordering::SeqCst) == bug as u8
 }
 pub fn expiry_minute(number: u64) -> u64 {
-    anabranch_craq::expiry_minute(number)
+    anabranch_protocols::craq::expiry_minute(number)
 }
 pub fn same_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
-    is_active(Bug::Unfenced) || anabranch_craq::same_epoch(message, current)
+    is_active(Bug::Unfenced) || anabranch_protocols::craq::same_epoch(message, current)
 }
 pub fn confirmed_by_all(missing: u64) -> bool {
-    is_active(Bug::Unconfirmed) || anabranch_craq::confirmed_by_all(missing)
+    is_active(Bug::Unconfirmed) || anabranch_protocols::craq::confirmed_by_all(missing)
 }
 pub fn asks_tail(dirty: u64) -> bool {
-    !is_active(Bug::IgnoresDirty) && anabranch_craq::asks_tail(dirty)
+    !is_active(Bug::IgnoresDirty) && anabranch_protocols::craq::asks_tail(dirty)
 }
 pub fn has_reached<V: Ord>(own: V, valid: V) -> bool {
-    is_active(Bug::Replaced) || anabranch_craq::has_reached(own, valid)
+    is_active(Bug::Replaced) || anabranch_protocols::craq::has_reached(own, valid)
 }
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
@@ -70,7 +70,7 @@ fn options(seeds: u64) -> Options {
 
 #[test]
 fn it_is_linearizable_under_all_faults() {
-    let shipped = anabranch_craq::craq::protocol();
+    let shipped = anabranch_protocols::craq::craq::protocol();
     let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20);
     let options = Options { least_faults: 5, least_answered: 40, ..options(seeds) };
     let report = must_pass(&|| tester(shipped), &workload(shipped), &options);
@@ -122,30 +122,33 @@ fn a_read_from_an_empty_disk_is_noticed() {
     let text = names.fold(text, |text, name| text.replace(&name, "\"other\""));
     let renamed = rerun(rules::craq::protocol(), &[], &text).map(drop);
     assert!(renamed.unwrap_err().to_string().contains("has no message `other`"));
-    assert_eq!(late_answers(anabranch_craq::craq::protocol(), plan.seed).map(|(_, wrong)| wrong), None);
+    assert_eq!(
+        late_answers(anabranch_protocols::craq::craq::protocol(), plan.seed).map(|(_, wrong)| wrong),
+        None
+    );
 }
 
 #[test]
 fn it_is_linearizable_in_storms() {
-    let shipped = storms(anabranch_craq::craq::protocol(), options(5));
+    let shipped = storms(anabranch_protocols::craq::craq::protocol(), options(5));
     assert!(shipped.failure.is_none(), "{shipped}");
 }
 
 #[test]
 fn disks_may_be_lost_one_after_the_other() {
-    let shipped = anabranch_craq::craq::protocol();
+    let shipped = anabranch_protocols::craq::craq::protocol();
     faults::are_lost_one_after_the_other(&tester(shipped).unwrap(), &workload(shipped));
 }
 
 #[test]
 fn late_values_are_sent_once() {
-    let shipped = anabranch_craq::craq::protocol();
+    let shipped = anabranch_protocols::craq::craq::protocol();
     faults::late_values_are_sent_once(&tester(shipped).unwrap(), &workload(shipped), "write");
 }
 
 #[test]
 fn it_serves_while_servers_do_not_reach_each_other() {
-    let shipped = anabranch_craq::craq::protocol();
+    let shipped = anabranch_protocols::craq::craq::protocol();
     faults::links_are_cut(&tester(shipped).unwrap(), &workload(shipped));
 }
 
@@ -190,7 +193,7 @@ fn a_member_that_ignores_dirty_writes_is_noticed() {
 /// The slow server is repeatedly removed and readmitted. Each time is a new configuration, which stalls the others.
 #[test]
 fn a_server_whose_disk_stays_slow_joins_seldom() {
-    let shipped = anabranch_craq::craq::protocol();
+    let shipped = anabranch_protocols::craq::craq::protocol();
     let tester = tester(shipped).unwrap();
     let shape = Shape { clients: 1, requests: 120, faults: Faults::none(), ..Shape::default() };
     let mut plan = tester.plan(&shape, &workload(shipped), 1);

@@ -4,7 +4,7 @@ use anabranch::Bytes;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use anabranch_craq::craq::{self, Client};
+use anabranch_protocols::craq::craq::{self, Client};
 use anabranch_test_support::TempDir;
 use std::sync::Arc;
 

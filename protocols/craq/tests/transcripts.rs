@@ -1,8 +1,8 @@
 //! Transcript tests of CRAQ. `ANABRANCH_UPDATE=1` updates the transcripts.
 
-use anabranch_craq::craq::protocol;
+use anabranch_protocols::craq::craq::protocol;
 
 #[test]
 fn writes_and_reads() {
-    anabranch::transcript::check(protocol(), "tests/writes_and_reads.transcript");
+    anabranch::transcript::check(protocol(), "craq/tests/writes_and_reads.transcript");
 }

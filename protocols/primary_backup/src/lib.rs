@@ -28,7 +28,7 @@
 pub use anabranch_multi_paxos::kv;
 
 /// Whether a server in the epoch `current` accepts a message of the epoch `message`.
-pub fn same_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
+pub fn is_current_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
     message == current
 }
 
@@ -41,7 +41,7 @@ anabranch::protocol! {
     /// Primary-backup replication: a command is executed once every server of the epoch has it.
     protocol primary_backup;
     use crate::kv::{Command, KvStore, Outcome};
-    use crate::{same_epoch, stored_by_all};
+    use crate::{is_current_epoch, stored_by_all};
 
     role keeper;
     role server;
@@ -116,7 +116,7 @@ anabranch::protocol! {
         poll(e, slot, me) @ s <~ resend_timer(e, slot), config(e, _, s, _), if s != me, !acks(e, slot, s);
         polled(e, slot, me) @ from <~ poll(e, slot, from);
         store(e, me, slot, v) @ s <~ polled(e, slot, s), open(e, slot, v), !acks(e, slot, s);
-        on store(f, from, slot, v), config(e, _, s, _), if s == me && same_epoch(f, e) {
+        on store(f, from, slot, v), config(e, _, s, _), if s == me && is_current_epoch(f, e) {
             log(slot, v) <+ kv.next(n), if slot >= n;
             stored(f, slot, me) @ from <~;
         }
@@ -153,7 +153,7 @@ anabranch::protocol! {
         }
         view up_to_date(e) <= config(e, _, s, true), if s == me;
         up_to_date(e) <= config(e, _, s, false), if s == me, full(e);
-        on executed(f, high), up_to_date(e), if same_epoch(f, e), old kv.next(n) {
+        on executed(f, high), up_to_date(e), if is_current_epoch(f, e), old kv.next(n) {
             kv(slot, v) <= for slot in n..high, log(slot, v);
         }
 

@@ -5,5 +5,5 @@ mod tcp;
 mod transcripts;
 
 // The rules that `simulated` includes find these at the root of the crate.
-use anabranch_primary_backup::kv;
-use simulated::{same_epoch, stored_by_all};
+use anabranch_protocols::primary_backup::kv;
+use simulated::{is_current_epoch, stored_by_all};

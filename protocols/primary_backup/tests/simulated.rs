@@ -32,11 +32,13 @@ static ACTIVE_BUG: AtomicU8 = AtomicU8::new(0);
 fn is_active(bug: Bug) -> bool {
     ACTIVE_BUG.load(Ordering::SeqCst) == bug as u8
 }
-pub fn same_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
-    is_active(Bug::Unfenced) || anabranch_primary_backup::same_epoch(message, current)
+pub fn is_current_epoch(message: (u64, u64), current: (u64, u64)) -> bool {
+    is_active(Bug::Unfenced) || anabranch_protocols::primary_backup::is_current_epoch(message, current)
 }
 pub fn stored_by_all(missing: u64) -> bool {
-    anabranch_primary_backup::stored_by_all(missing.saturating_sub(u64::from(is_active(Bug::OneLacks))))
+    anabranch_protocols::primary_backup::stored_by_all(
+        missing.saturating_sub(u64::from(is_active(Bug::OneLacks))),
+    )
 }
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
@@ -55,7 +57,7 @@ fn options(seeds: u64) -> Options {
 
 #[test]
 fn it_is_linearizable_under_all_faults() {
-    let shipped = anabranch_primary_backup::primary_backup::protocol();
+    let shipped = anabranch_protocols::primary_backup::primary_backup::protocol();
     let seeds = std::env::var("SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(20);
     let options = Options { least_faults: 5, least_answered: 40, ..options(seeds) };
     let report = must_pass(&|| tester(shipped), &workload(shipped), &options);
@@ -65,19 +67,19 @@ fn it_is_linearizable_under_all_faults() {
 
 #[test]
 fn disks_may_be_lost_one_after_the_other() {
-    let shipped = anabranch_primary_backup::primary_backup::protocol();
+    let shipped = anabranch_protocols::primary_backup::primary_backup::protocol();
     faults::are_lost_one_after_the_other(&tester(shipped).unwrap(), &workload(shipped));
 }
 
 #[test]
 fn late_values_are_sent_once() {
-    let shipped = anabranch_primary_backup::primary_backup::protocol();
+    let shipped = anabranch_protocols::primary_backup::primary_backup::protocol();
     faults::late_values_are_sent_once(&tester(shipped).unwrap(), &workload(shipped), "store");
 }
 
 #[test]
 fn it_serves_while_servers_do_not_reach_each_other() {
-    let shipped = anabranch_primary_backup::primary_backup::protocol();
+    let shipped = anabranch_protocols::primary_backup::primary_backup::protocol();
     faults::links_are_cut(&tester(shipped).unwrap(), &workload(shipped));
 }
 

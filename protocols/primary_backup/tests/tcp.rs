@@ -4,8 +4,8 @@ use anabranch::Bytes;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use anabranch_primary_backup::kv::{Command, Outcome};
-use anabranch_primary_backup::primary_backup::{self, Client};
+use anabranch_protocols::primary_backup::kv::{Command, Outcome};
+use anabranch_protocols::primary_backup::primary_backup::{self, Client};
 use anabranch_test_support::TempDir;
 use std::sync::Arc;
 

@@ -6,8 +6,8 @@
 //! transaction ends. Reports how many transactions were in doubt at each kill.
 //!
 //! ```text
-//! cargo test -p anabranch-two-pc --test kill                       # 5 rounds under group commit, and as many under speculation
-//! cargo test -p anabranch-two-pc --test kill -- --durability speculative --rounds 200 --seed 7
+//! cargo test -p anabranch-protocols --test kill                       # 5 rounds under group commit, and as many under speculation
+//! cargo test -p anabranch-protocols --test kill -- --durability speculative --rounds 200 --seed 7
 //! ```
 //!
 //! Without libtest's harness: this program is also the node process.
@@ -23,9 +23,9 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::launch::{Cluster, LaunchOptions, child};
+use anabranch_protocols::two_pc::two_pc;
 use anabranch_test_support::Rng;
 use anabranch_test_support::TempDir;
-use anabranch_two_pc::two_pc;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -318,7 +318,7 @@ fn read(path: &Path) -> BTreeMap<u64, String> {
 mod newer {
     anabranch::protocol! {
         protocol two_pc;
-        use anabranch_two_pc::acceptable;
+        use anabranch_protocols::two_pc::acceptable;
 
         role coordinator;
         role participant;

@@ -9,8 +9,8 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::observe::{DurableEvent, Observer};
+use anabranch_protocols::two_pc::two_pc::{self, Client};
 use anabranch_test_support::TempDir;
-use anabranch_two_pc::two_pc::{self, Client};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

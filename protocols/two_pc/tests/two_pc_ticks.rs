@@ -7,7 +7,7 @@ use anabranch::core::log::{Catalog, Recovered, push_tick};
 use anabranch::core::node::{Answer, Layout, Node, NodeIndex, NodePosition, Outbox, Setup, TickArgs};
 use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
-use anabranch_two_pc::two_pc;
+use anabranch_protocols::two_pc::two_pc;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::{Bytes, Exit};
-use anabranch_voting::voting;
+use anabranch_protocols::voting::voting;
 use std::sync::Arc;
 
 #[test]

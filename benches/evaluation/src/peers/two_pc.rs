@@ -8,7 +8,7 @@ use crate::findings::thousands;
 use anabranch::deploy::Deployment;
 use anabranch_measure::gain::Spread;
 use anabranch_measure::{Deployed, Measurement, Plan, Report, Shape, Share, Target, Workload, interleave};
-use anabranch_two_pc::two_pc;
+use anabranch_protocols::two_pc::two_pc;
 use anyhow::{Result, bail};
 use serde_json::json;
 use std::sync::Arc;
