@@ -71,7 +71,7 @@ const EXPANDED: [&str; 12] = [
     "tests/cases/ledger_scaled.rs",
     "tests/cases/quota_scaled.rs",
     "tests/cases/till_scaled.rs",
-    "verifier/compiled/tests/modules.rs",
+    "tests/compiled/tests/modules.rs",
 ];
 
 /// Parts of the notes about generated rules, each with the reason why the work is bounded or needed.

@@ -191,7 +191,7 @@ fn modules_in_a_file() {
 /// The simulator's test protocols for the library's modules have no diagnostics, and the modules are formatted.
 #[test]
 fn the_library_is_right_and_formatted() {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../verifier/compiled/tests");
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compiled/tests");
     let read = |path: &Path| std::fs::read_to_string(path);
     let text = read(&tests.join("modules.rs")).expect("the simulator's tests");
     for found in parse_file_with(&text, &|path| read(&tests.join(path))) {

@@ -31,7 +31,7 @@
 //! - `Data` types whose `==` is equality, and pure functions.
 //!
 //! Keys of views are used only if their rules prove them. Everything else is conservatively *unknown*.
-//! `verifier/campaigns/src/random/claims.rs` checks the results against runs of random programs.
+//! `tests/campaigns/src/random/claims.rs` checks the results against runs of random programs.
 
 pub mod body;
 mod derivations;

@@ -3,7 +3,7 @@
 //! `cargo run --release -p anabranch-campaigns --bin mutants -- [--from N] [--faults N] [--budget N] [--seed N]`
 //!
 //! Rules are picked from all scaled protocols under `protocols`, and each gets one bug. Mutants that clients cannot
-//! observe are justified ("argued") in `verifier/campaigns/testdata/mutants.txt`. The run fails if a mutant is neither
+//! observe are justified ("argued") in `tests/campaigns/testdata/mutants.txt`. The run fails if a mutant is neither
 //! detected nor justified, or is both.
 //!
 //! - `--list` only lists the mutants.

@@ -9,7 +9,7 @@ use anabranch_verifier::random::Rng;
 use anabranch_verifier::workload::Call;
 use std::collections::BTreeSet;
 
-const TWO_PC: &str = include_str!("../../testdata/two_pc.anabranch");
+const TWO_PC: &str = include_str!("../../../verifier/testdata/two_pc.anabranch");
 
 /// Injected bugs: the text to replace, its replacement, and the number of crashes needed.
 const BROKEN: &[(&str, &str, u32)] = &[

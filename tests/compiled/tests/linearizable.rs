@@ -1,4 +1,4 @@
-//! MultiPaxos as shipped is linearizable and answers every request under all faults. Broken variants are in `verifier/paxos`.
+//! MultiPaxos as shipped is linearizable and answers every request under all faults. Broken variants are in `tests/paxos`.
 //! `SEEDS=1000` tries more, `SEEDS=1000..2000` others.
 
 use anabranch_core::node::{Layout, Protocol, RoleInfo, RoleLayout};
