@@ -154,7 +154,7 @@ fn write(path: &Path, text: &str) -> Result<()> {
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
         file.persist(path)?;
-        anabranch::storage::sync_directories(path)
+        anabranch::wal::sync_directories(path)
     };
     replace().with_context(|| path.display().to_string())
 }

@@ -10,7 +10,7 @@ use crate::target;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Running};
 use anabranch::launch::{Event, LaunchOptions, Progress, Supervised};
-use anabranch::logs::{self, Stream};
+use anabranch::logging::{self, Stream};
 use anyhow::{Context, anyhow, bail};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -125,7 +125,7 @@ pub(crate) fn supervise(
         report.print_overall("stopped");
         unclean.extend(ended.iter().filter(|e| !e.orderly).map(|e| format!("{}: {}", e.name, e.how)));
     }
-    logs::flush();
+    logging::flush();
     if unclean.is_empty() { Ok(Exit::Ok) } else { Err(anyhow!(unclean.join("\n"))) }
 }
 
@@ -323,8 +323,8 @@ impl Report {
         }
         // Supervision continues even if the output is closed or the terminal is paused.
         match self.format {
-            Format::Json => logs::print(Stream::Out, format!("{value}\n")),
-            Format::Text => logs::print(Stream::Error, format!("{of}{}\n", text())),
+            Format::Json => logging::print(Stream::Out, format!("{value}\n")),
+            Format::Text => logging::print(Stream::Error, format!("{of}{}\n", text())),
         }
     }
 }

@@ -12,8 +12,8 @@ use crate::node;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
-use anabranch::logs::{self, Stream};
-use anabranch::storage::sync_directories;
+use anabranch::logging::{self, Stream};
+use anabranch::wal::sync_directories;
 use anabranch_kv::backup::Store;
 use anabranch_kv::proxy;
 use anabranch_kv::session::Order;
@@ -62,7 +62,7 @@ pub fn run(args: &Kv) -> Result {
     }
     node::start_logs(args.log)?;
     if args.launched {
-        args.group.iter().for_each(|group| logs::name_deployment(group));
+        args.group.iter().for_each(|group| logging::name_deployment(group));
         node::launched(&protocols);
     }
     let args =
@@ -289,9 +289,9 @@ impl Proxy {
         // Queue this after the messages about the nodes. Clients are served even if it cannot be printed.
         match self.format {
             Format::Json => {
-                logs::print(Stream::Out, format!("{}\n", json!({ "event": "serving", "port": port })))
+                logging::print(Stream::Out, format!("{}\n", json!({ "event": "serving", "port": port })))
             }
-            Format::Text => logs::print(
+            Format::Text => logging::print(
                 Stream::Error,
                 format!("ready: connect with `redis-cli -p {port}`; Ctrl-C stops the store\n"),
             ),

@@ -5,7 +5,7 @@ use crate::args::{Format, Node};
 use crate::deployment::{enter_environment, load, nodes, shared};
 use crate::exit::{Exit, Result, usage};
 use anabranch::launch;
-use anabranch::logs::{self, LogFormat};
+use anabranch::logging::{self, LogFormat};
 use anyhow::anyhow;
 use std::time::UNIX_EPOCH;
 
@@ -23,7 +23,7 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
         anabranch::found(protocol, &deployment, &[index])?;
     }
     let exited = launch::run_node(shared(protocol), &deployment, position, args.listen);
-    logs::flush();
+    logging::flush();
     match exited? {
         anabranch::Exit::Stopped => Ok(Exit::Ok),
         broken @ anabranch::Exit::Broken(_) => Err(Exit::Violation.error(format!("{name}: {broken}"))),
@@ -35,7 +35,7 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
 pub(crate) fn start_logs(format: Format) -> Result<()> {
     let format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "info".into());
-    logs::start(format, &filter).map_err(|error| {
+    logging::start(format, &filter).map_err(|error| {
         usage(format!("RUST_LOG={filter:?}: {error}\n  help: write it as debug, or warn,anabranch=info"))
     })?;
     // Logging installs its own panic hook, so install the hook for broken pipes again.

@@ -50,7 +50,7 @@ pub fn run(args: &ReadAtomic) -> Result {
         _ => error.into(),
     })?;
     // Warnings about the storage must not be lost if the command exits soon.
-    anabranch::logs::flush();
+    anabranch::logging::flush();
     if args.export {
         return runtime.block_on(export(storage));
     }
@@ -179,7 +179,7 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     };
     // This process serves no clients, so the next process need not wait for it.
     let removed = storage.remove(vec![marker_key()]).await;
-    anabranch::logs::flush();
+    anabranch::logging::flush();
     let keys = exported.map_err(|error| incomplete(error.into()))?;
     println!("exported {keys} keys: each has its newest value");
     removed?;

@@ -7,7 +7,7 @@ use crate::Protocols;
 use crate::args::Trace;
 use crate::deployment::load;
 use crate::exit::{Exit, Result, usage};
-use anabranch::logs::timestamp;
+use anabranch::logging::timestamp;
 use anyhow::Context;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ mod migration;
 mod refusal;
 mod rescaling;
 
-use anabranch::storage::FsDisk;
+use anabranch::wal::FsDisk;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;

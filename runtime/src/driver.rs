@@ -8,6 +8,7 @@
 mod tools;
 
 use crate::calls::Calling;
+use crate::data_dir::{DIVERGED, ROUTING, Sampler, Store, StoreError};
 use crate::deploy::directory::{DirectoryFile, move_to};
 use crate::deploy::names::Names;
 use crate::linger::Linger;
@@ -15,16 +16,15 @@ use crate::monitor::Board;
 use crate::observe::Subscription;
 use crate::rescale::drain::Drain;
 use crate::slow;
-use crate::store::{DIVERGED, ROUTING, Sampler, Store, StoreError};
 use crate::traces::{self, Traces};
 use crate::transport::Tcp;
 use crate::transport::channel::{Channel, Security};
 use anabranch_core::data::Schema;
 use anabranch_core::host::{self, Config, Environment, GroupPolicy, Host};
+use anabranch_core::link::directory::Directory;
+use anabranch_core::link::extent::PeerIncarnation;
+use anabranch_core::link::placement::Placement;
 use anabranch_core::node::{Batch, Broken, Layout, Node, NodeIndex, NodePosition, Protocol};
-use anabranch_core::session::directory::Directory;
-use anabranch_core::session::extent::PeerIncarnation;
-use anabranch_core::session::placement::Placement;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use std::collections::BTreeMap;

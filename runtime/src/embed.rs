@@ -83,7 +83,7 @@ impl LocalCluster {
             listeners.push(listener);
         }
         deployment.set_addresses(&addresses);
-        crate::store::found_new_roles(&*protocol, &deployment);
+        crate::data_dir::found_new_roles(&*protocol, &deployment);
         let nodes =
             (0..layout.nodes()).map(|_| Slot { incarnation: 0, running: None, why_ended: None }).collect();
         let mut cluster = LocalCluster { protocol, deployment, nodes, observers: Box::new(observers) };
@@ -193,7 +193,7 @@ impl LocalCluster {
     /// Fails if a node that has run has lost its data directory.
     fn check_present(&self, node: NodeIndex) -> Result<(), StartError> {
         let position = self.deployment.layout().position(node).expect("a node of the layout");
-        crate::store::check_present(self.protocol.as_ref(), &self.deployment, position, true)
+        crate::data_dir::check_present(self.protocol.as_ref(), &self.deployment, position, true)
             .map_err(|error| StartError::Store { node: self.deployment.node_name(node), error })
     }
 

@@ -141,7 +141,7 @@ impl Cluster {
     ) -> Result<Cluster, StartError> {
         let all = deployment.present_nodes();
         let mut cluster = Cluster::new(protocol, deployment, options, &all)?;
-        crate::store::found_new_roles(&*cluster.protocol, &cluster.deployment);
+        crate::data_dir::found_new_roles(&*cluster.protocol, &cluster.deployment);
         for &node in &all {
             cluster.start(node);
         }

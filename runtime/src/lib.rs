@@ -49,6 +49,7 @@ pub use anabranch_macros::protocol;
 pub mod calls;
 pub mod client;
 pub mod control;
+mod data_dir;
 pub mod deploy;
 mod driver;
 pub mod embed;
@@ -58,7 +59,7 @@ pub mod kept;
 pub mod launch;
 mod linger;
 #[doc(hidden)]
-pub mod logs;
+pub mod logging;
 pub mod members;
 pub mod metrics;
 mod monitor;
@@ -70,8 +71,6 @@ pub mod rescale;
 #[doc(hidden)]
 pub mod slow;
 mod start;
-pub mod storage;
-mod store;
 #[cfg(test)]
 mod tests;
 mod traces;
@@ -79,13 +78,14 @@ pub mod transcript;
 mod transport;
 #[doc(hidden)]
 pub mod typed;
+pub mod wal;
 
-pub use anabranch_core::session::hello::Refusal;
+pub use anabranch_core::link::hello::Refusal;
+pub use data_dir::StoreError;
+#[doc(hidden)]
+pub use data_dir::{found, found_new_roles, founders, has_run, preflight};
 pub use driver::Exit;
 pub use start::StartError;
 #[doc(hidden)]
 pub use start::{listen_at, raise_file_limit};
-pub use store::StoreError;
-#[doc(hidden)]
-pub use store::{found, found_new_roles, founders, has_run, preflight};
 pub use transport::channel::TlsError;

@@ -1,15 +1,15 @@
 //! Membership changes, as made by `anabranch member`: nodes join, leave and move while the others serve.
 //!
-//! A change is sent to one running node, which propagates it to the others ([`anabranch_core::session::directory`]).
+//! A change is sent to one running node, which propagates it to the others ([`anabranch_core::link::directory`]).
 
 use crate::control::{Control, QueryError};
+use crate::data_dir;
 use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
 use crate::replace::replaced_together;
-use crate::store;
 use anabranch_core::data::Schema;
+use anabranch_core::link::directory::Directory;
 use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, shard_of, shards};
-use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
@@ -444,7 +444,7 @@ impl<'a> Survey<'a> {
         unannounced: &Directory,
     ) -> Result<(), ChangeError> {
         let position = self.deployment.layout().position(node).expect("a node of the layout");
-        store::place(&self.deployment, position, address, unannounced)
+        data_dir::place(&self.deployment, position, address, unannounced)
             .map_err(|error| ChangeError::Unheard(error.to_string()))
     }
 

@@ -4,7 +4,7 @@
 //! rows of all records since the last snapshot are delivered again. Once an observer returns, it is responsible for the
 //! rows, and the node may forget them.
 
-use crate::storage::{open_lines, sync_directories, unwritten};
+use crate::wal::{open_lines, sync_directories, unwritten};
 use anabranch_core::data::Schema;
 use anabranch_core::node::{Batch, NodePosition, Protocol};
 use anabranch_core::value::Value;

@@ -6,13 +6,13 @@
 //!   remember what another has forgotten, and the protocol would not be notified. The exception are partitions whose
 //!   rows never meet ([`GroupPolicy::is_replaced_alone`]).
 
+use crate::data_dir::{self, Nodes, SUPERSEDED, StoreError};
 use crate::deploy::{Deployment, Durability};
-use crate::storage::{self, LOCK};
-use crate::store::{self, Nodes, SUPERSEDED, StoreError};
+use crate::wal::{self, LOCK};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::host::GroupPolicy;
-use anabranch_core::log::{claim, incarnation, is_new};
 use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
+use anabranch_core::wal::{claim, incarnation, is_new};
 use std::fmt;
 use std::fs::{create_dir, remove_dir, rename};
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ pub const BRIEF_START: Duration = Duration::from_secs(3);
 /// Whether a node's data directory has state that the node could still use, and that [`replace`] would discard.
 pub fn has_state(deployment: &Deployment, position: NodePosition) -> bool {
     let node_dir = deployment.node_dir(position);
-    let filled = || storage::open_disk(&node_dir).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
+    let filled = || wal::open_disk(&node_dir).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
     node_dir.is_dir() && !node_dir.join(SUPERSEDED).exists() && filled()
 }
 
@@ -83,7 +83,7 @@ pub fn has_disk(
     position: NodePosition,
 ) -> Result<(), ReplaceError> {
     let node = deployment.node_name(position);
-    if deployment.durability == Durability::Off || !store::may_lose(protocol, deployment, position) {
+    if deployment.durability == Durability::Off || !data_dir::may_lose(protocol, deployment, position) {
         return Err(ReplaceError::Nothing {
             node,
             node_dir: Some(deployment.node_dir(position)).filter(|node_dir| node_dir.is_dir()),
@@ -122,7 +122,7 @@ pub fn durable_members(
     let group = replaced_together(protocol, deployment, layout.index(position));
     let members = group.into_iter().filter_map(|node| layout.position(node));
     members
-        .filter(|member| store::may_lose(protocol, deployment, *member))
+        .filter(|member| data_dir::may_lose(protocol, deployment, *member))
         .partition(|member| host(*member) == host(position) || deployment.node_dir(*member).is_dir())
 }
 
@@ -143,7 +143,7 @@ pub fn replace(
     // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &NodePosition| loop {
-        match storage::open_disk(&deployment.node_dir(*one)) {
+        match wal::open_disk(&deployment.node_dir(*one)) {
             Err(error) if error.op == "lock" && is_in_group && Instant::now() < until => {
                 std::thread::sleep(BRIEF_START / 50)
             }
@@ -189,10 +189,10 @@ fn start_empty(
     }
     let mut begin = || -> Result<(), ReplaceError> {
         if !empty {
-            moved(&node_dir, &aside).and_then(|()| storage::sync_directories(&aside)).map_err(own)?;
+            moved(&node_dir, &aside).and_then(|()| wal::sync_directories(&aside)).map_err(own)?;
         }
-        store::draw_origin(&mut disk, &deployment.data_dir, &node)?;
-        Ok(claim(&mut disk, &store::identity(protocol, deployment, position), last, true)?)
+        data_dir::draw_origin(&mut disk, &deployment.data_dir, &node)?;
+        Ok(claim(&mut disk, &data_dir::identity(protocol, deployment, position), last, true)?)
     };
     if let Err(error) = begin() {
         // For example, the disk is full. Restore the files: the state may be intact, and usable once there is space.

@@ -29,8 +29,8 @@ pub use error::{RescaleError, SupervisorError};
 pub use link::{Link, serve};
 pub(crate) use relations::misplaced;
 
+use crate::data_dir::Nodes;
 use crate::deploy::{Deployment, Durability};
-use crate::store::Nodes;
 use anabranch_core::node::Protocol;
 use error::{Result, refused, storage_error};
 use std::collections::BTreeMap;

@@ -1,18 +1,18 @@
 //! Starts one node: binds its socket, recovers its state, and builds its driver.
 
 use crate::calls::{self, Calling};
+use crate::data_dir::{self, Sampler, Store, StoreError};
 use crate::deploy::names::Names;
 use crate::deploy::{Deployment, Durability, Syncs, directory};
 use crate::driver::{Driver, Exit, Remote, Setting};
 use crate::observe::{EventFile, Observer, Subscription};
-use crate::store::{self, Sampler, Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
 use anabranch_core::host::{Config, STRANGERS, SpeculationConfig};
-use anabranch_core::log::{Catalog, RebuildError};
+use anabranch_core::link::directory::Directory;
+use anabranch_core::link::hello::Dialler;
 use anabranch_core::node::{Ids, Layout, Node, NodeIndex, NodePosition, Protocol, Setup};
-use anabranch_core::session::directory::Directory;
-use anabranch_core::session::hello::Dialler;
+use anabranch_core::wal::{Catalog, RebuildError};
 use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
@@ -186,7 +186,7 @@ pub(crate) fn driver(
     observer: Option<Box<dyn Observer>>,
 ) -> Result<Driver, StartError> {
     // From here on, untrusted input can choose table keys, so seed the hashes with a secret.
-    anabranch_core::store::seed_hashes(RandomState::new().hash_one(0));
+    anabranch_core::tables::seed_hashes(RandomState::new().hash_one(0));
     let (layout, name) = (deployment.layout(), deployment.node_name(position));
     let security = security(deployment, layout.index(position))?;
     let (hosts, own) = (Names::of(deployment), &mut addresses[layout.index(position).0 as usize]);
@@ -210,7 +210,7 @@ pub(crate) fn driver(
         }
         Durability::GroupCommit | Durability::Speculative => {
             let is_here =
-                || store::check_place(deployment, position, addresses[layout.index(position).0 as usize]);
+                || data_dir::check_place(deployment, position, addresses[layout.index(position).0 as usize]);
             is_here().map_err(failed)?;
             let to_wake = loop_to_wake.clone();
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
@@ -278,7 +278,7 @@ pub(crate) fn driver(
         None => None,
     };
     if let Some(store) = &mut opened {
-        store.keep_program(&store::Program::of(protocol.as_ref(), position.role)).map_err(failed)?;
+        store.keep_program(&data_dir::Program::of(protocol.as_ref(), position.role)).map_err(failed)?;
         store.mark_in_use().map_err(failed)?;
         store.keep_numbers(own).map_err(failed)?;
     }

@@ -111,7 +111,7 @@ fn append(path: &Path, open: &mut Option<(File, u64)>, line: &str) -> io::Result
     let (file, length) = match open {
         Some(open) => open,
         None => {
-            let file = crate::storage::open_lines(path)?;
+            let file = crate::wal::open_lines(path)?;
             let length = file.metadata()?.len();
             open.insert((file, length))
         }

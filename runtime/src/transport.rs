@@ -1,5 +1,5 @@
 //! TCP sockets for the [host](anabranch_core::host), and the generator of boot ids. The core's
-//! [`session`](anabranch_core::session) defines what is sent, and how streams survive broken connections.
+//! [`session`](anabranch_core::link) defines what is sent, and how streams survive broken connections.
 
 pub(crate) mod channel;
 mod proof;

@@ -488,8 +488,8 @@ fn renumbered_nodes_generate_no_duplicate_ids() {
 /// The worker's last record depends on a record of another node, which it identifies by number.
 #[test]
 fn nodes_keep_their_numbers_while_a_wal_depends_on_others() {
-    use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
-    use anabranch::core::session::points::Point;
+    use anabranch::core::link::points::Point;
+    use anabranch::core::wal::{Catalog, Identity, Log, Note, push_note};
     let dir = TempDir::new("numbers");
     let with = |counters| Deployment {
         durability: anabranch::deploy::Durability::Speculative,
@@ -500,7 +500,7 @@ fn nodes_keep_their_numbers_while_a_wal_depends_on_others() {
     start(2).expect("all have stopped gracefully");
 
     let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
-    let disk = anabranch::storage::FsDisk::open(&dir.join(&node)).expect("it has run");
+    let disk = anabranch::wal::FsDisk::open(&dir.join(&node)).expect("it has run");
     let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
     let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
     let (mut batch, mut record) = (log.batch(), Vec::new());
@@ -535,8 +535,8 @@ mod unfit {
 /// a failed start does not bring that risk back.
 #[test]
 fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
-    use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
-    use anabranch::core::session::points::Point;
+    use anabranch::core::link::points::Point;
+    use anabranch::core::wal::{Catalog, Identity, Log, Note, push_note};
     let dir = TempDir::new("cut-numbers");
     let with = |counters| {
         let mut cutting = deployment(counters, 2).durable_in(&dir);
@@ -551,7 +551,7 @@ fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
         LocalCluster::start(protocol(), with(2)).expect("start").stop();
 
         let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
-        let disk = anabranch::storage::FsDisk::open(&dir.join(&node)).expect("it has run");
+        let disk = anabranch::wal::FsDisk::open(&dir.join(&node)).expect("it has run");
         let identity = Identity { deployment: with(2).name, protocol: "works".into(), node, catalog };
         let (recovered, mut log) = Log::open(disk, &identity, Default::default()).expect("its own");
         let (mut batch, mut record) = (log.batch(), Vec::new());

@@ -374,11 +374,11 @@ fn the_clones_of_a_state_machine_keep_only_their_own_keys() {
     let stored = |partition| {
         let position = four.find_node(&format!("store.0.{partition}")).unwrap();
         let (mut disk, mut node) = (
-            anabranch::storage::FsDisk::open(&four.node_dir(position)).unwrap(),
+            anabranch::wal::FsDisk::open(&four.node_dir(position)).unwrap(),
             protocol.node(anabranch::core::node::Setup::first(four.layout(), position)),
         );
-        let identity = anabranch::core::log::owner(&mut disk).unwrap();
-        let recovered = anabranch::core::log::read(&mut disk, &identity).unwrap();
+        let identity = anabranch::core::wal::owner(&mut disk).unwrap();
+        let recovered = anabranch::core::wal::read(&mut disk, &identity).unwrap();
         recovered.rebuild(protocol, 0, &mut *node).unwrap();
         let mut length = 0;
         node.snapshot(&mut |piece| length += piece.len());

@@ -2,9 +2,9 @@
 
 use anabranch::Data;
 use anabranch::core::id::Req;
-use anabranch::core::log::{Catalog, RebuildError, Recovered, push_tick};
 use anabranch::core::node::{Layout, Node, NodeIndex, Outbox, Protocol, Reply, Setup, TickArgs};
 use anabranch::core::value::Value;
+use anabranch::core::wal::{Catalog, RebuildError, Recovered, push_tick};
 use anabranch::core::wire::Reader;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use crate::exit::{Result, usage};
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, DeploymentFile, Installation};
-use anabranch::storage::sync_directories;
+use anabranch::wal::sync_directories;
 use anyhow::{Context, anyhow, bail};
 use clap::{Args, FromArgMatches};
 use std::fs::{File, TryLockError};
@@ -157,7 +157,7 @@ pub(super) fn write_if_changed(directory: &Path, file: &Path, text: String) -> i
     }
     std::fs::create_dir_all(directory)?;
     sync_directories(directory)?;
-    anabranch::storage::write_atomically(file, &text)
+    anabranch::wal::write_atomically(file, &text)
 }
 
 /// Binds a port below the ephemeral range, so that no outgoing connection takes it while its node restarts.

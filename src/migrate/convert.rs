@@ -15,9 +15,9 @@
 use super::relation::{Kind, Relation};
 use crate::exit::Result;
 use anabranch::core::code::{PUT, read_log};
-use anabranch::core::log::format2::Contents;
-use anabranch::core::log::{SnapshotChunks, push_tick};
 use anabranch::core::node::Node;
+use anabranch::core::wal::format2::Contents;
+use anabranch::core::wal::{SnapshotChunks, push_tick};
 use anabranch::core::wire::{Reader, WireError};
 use anyhow::{anyhow, bail};
 use std::collections::BTreeMap;

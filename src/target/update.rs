@@ -7,8 +7,8 @@ use super::bundle::Bundle;
 use super::{Site, shell_word};
 use crate::exit::Result;
 use anabranch::core::data::StableHasher;
-use anabranch::core::session::hello::{Dialler, layout_hash};
-use anabranch::core::session::version::Version;
+use anabranch::core::link::hello::{Dialler, layout_hash};
+use anabranch::core::link::version::Version;
 use anabranch::deploy::Durability;
 
 /// The stamp of the nodes that are being installed, as hexadecimal words.

@@ -2,8 +2,8 @@
 
 use super::*;
 use anabranch::core::disk::{Crash, Disk, SimDisk};
-use anabranch::core::log::format2::{self, Contents, Found};
-use anabranch::core::log::{Identity, Log, LogOptions, OpenError};
+use anabranch::core::wal::format2::{self, Contents, Found};
+use anabranch::core::wal::{Identity, Log, LogOptions, OpenError};
 
 const NODE: &str = "replica.0";
 

@@ -1,8 +1,8 @@
 //! A real WAL in a temporary directory, whose fsyncs take a fixed virtual time.
 
-use anabranch::core::log::{Batch, Catalog, Identity, Log, LogOptions, Recovered};
 use anabranch::core::node::{Node, Protocol};
-use anabranch::storage::FsDisk;
+use anabranch::core::wal::{Batch, Catalog, Identity, Log, LogOptions, Recovered};
+use anabranch::wal::FsDisk;
 use anyhow::Result;
 use std::io;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const FSYNC: Duration = Duration::from_millis(1);
 /// Less than the default, so that the counted requests cause snapshots.
 const SNAPSHOT_BYTES: u64 = 1 << 20;
 
-/// Group commit as in `anabranch::storage::Wal`, without its threads.
+/// Group commit as in `anabranch::wal::Wal`, without its threads.
 pub struct Wal {
     log: Log<FsDisk>,
     batch: Batch,

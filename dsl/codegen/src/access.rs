@@ -340,7 +340,7 @@ impl Cx<'_> {
             },
         );
         let declare =
-            quote!(let mut #olds: __core::store::Few<#row_ty> = ::core::default::Default::default(););
+            quote!(let mut #olds: __core::tables::Few<#row_ty> = ::core::default::Default::default(););
         let disappeared = match &now.covered[..] {
             [] => quote!(disappeared()),
             columns => {

@@ -66,11 +66,11 @@ impl Cx<'_> {
                 F::CountDistinct if f.each_once => quote!(i64),
                 F::CountDistinct => {
                     let x = arg(0);
-                    quote!(__core::store::fold::Distinct<#x>)
+                    quote!(__core::tables::fold::Distinct<#x>)
                 }
                 F::Sum => {
                     let x = arg(0);
-                    quote!(__core::store::fold::Total<#x>)
+                    quote!(__core::tables::fold::Total<#x>)
                 }
                 F::Min | F::Max if !f.retracts => {
                     let x = arg(0);
@@ -82,23 +82,23 @@ impl Cx<'_> {
                 }
                 F::MinBy | F::MaxBy => {
                     let (b, v) = (arg(0), arg(1));
-                    quote!(__core::store::fold::Bag<(#b, #v)>)
+                    quote!(__core::tables::fold::Bag<(#b, #v)>)
                 }
                 // Only without grouping: most groups are small, and a tree for each would waste memory.
                 F::Min | F::Max if spec.group.is_empty() && arg(0).to_string() == "u64" => {
-                    quote!(__core::store::fold::Ends)
+                    quote!(__core::tables::fold::Ends)
                 }
                 F::Collect if is_event => {
                     let x = arg(0);
-                    quote!(__core::store::fold::Gathered<#x>)
+                    quote!(__core::tables::fold::Gathered<#x>)
                 }
                 F::Min | F::Max | F::Collect | F::Choose => {
                     let x = arg(0);
-                    quote!(__core::store::fold::Bag<#x>)
+                    quote!(__core::tables::fold::Bag<#x>)
                 }
                 F::FirstGap => {
                     let x = arg(0);
-                    quote!(__core::store::fold::Gaps<#x>)
+                    quote!(__core::tables::fold::Gaps<#x>)
                 }
                 F::Index | F::IndexBy => quote!(()),
             }
@@ -143,19 +143,19 @@ impl Cx<'_> {
             }
             F::Min if !f.retracts => {
                 let x = &args[0];
-                quote!(__core::store::fold::keep_min(&mut __acc.#j, #x);)
+                quote!(__core::tables::fold::keep_min(&mut __acc.#j, #x);)
             }
             F::Max if !f.retracts => {
                 let x = &args[0];
-                quote!(__core::store::fold::keep_max(&mut __acc.#j, #x);)
+                quote!(__core::tables::fold::keep_max(&mut __acc.#j, #x);)
             }
             F::MinBy if !f.retracts => {
                 let (b, v) = (&args[0], &args[1]);
-                quote!(__core::store::fold::keep_min(&mut __acc.#j, (#b, #v));)
+                quote!(__core::tables::fold::keep_min(&mut __acc.#j, (#b, #v));)
             }
             F::MaxBy if !f.retracts => {
                 let (b, v) = (&args[0], &args[1]);
-                quote!(__core::store::fold::keep_max(&mut __acc.#j, (#b, #v));)
+                quote!(__core::tables::fold::keep_max(&mut __acc.#j, (#b, #v));)
             }
             F::MinBy | F::MaxBy => {
                 let (b, v) = (&args[0], &args[1]);
@@ -186,10 +186,10 @@ impl Cx<'_> {
             F::MinBy | F::MaxBy if !f.retracts => quote!(::core::clone::Clone::clone(&__acc.#j)#some.1),
             F::Min => quote!(__acc.#j.least()#some),
             F::Max => quote!(__acc.#j.greatest()#some),
-            F::MinBy => quote!(__core::store::fold::min_by(&__acc.#j)#some),
-            F::MaxBy => quote!(__core::store::fold::max_by(&__acc.#j)#some),
+            F::MinBy => quote!(__core::tables::fold::min_by(&__acc.#j)#some),
+            F::MaxBy => quote!(__core::tables::fold::max_by(&__acc.#j)#some),
             F::Collect => quote!(__acc.#j.collect()),
-            F::Choose => quote!(__core::store::fold::choose(&__acc.#j, __args.seed)#some),
+            F::Choose => quote!(__core::tables::fold::choose(&__acc.#j, __args.seed)#some),
             F::FirstGap => quote!(match __acc.#j.first() {
                 ::core::option::Option::Some(__gap) => __gap,
                 ::core::option::Option::None => #lost
@@ -279,7 +279,7 @@ impl Cx<'_> {
             let (all, number, place) =
                 (format_ident!("__numbers{j}"), format_ident!("__number{j}"), syn::Index::from(place));
             let key = match f.function {
-                F::Index => quote!((__core::store::fold::lot(__args.seed, &__k.#place), &__k.#place)),
+                F::Index => quote!((__core::tables::fold::lot(__args.seed, &__k.#place), &__k.#place)),
                 _ => quote!(&__k.#place),
             };
             orders.push(quote!(let #all = __core::code::ranks(__list.iter().map(|(_, __k)| #key));));
@@ -330,7 +330,7 @@ impl Cx<'_> {
             let mut __list = ::core::mem::take(&mut self.#list);
             #sort
             #(#orders)*
-            let mut __rows = __core::store::EventSet::<#row_ty>::with_capacity(__list.len());
+            let mut __rows = __core::tables::EventSet::<#row_ty>::with_capacity(__list.len());
             for (__at, (__group, _)) in __list.drain(..).enumerate() {
                 #(#numbers)*
                 #acc

@@ -197,7 +197,7 @@ impl Cx<'_> {
             let row_ty = self.row_ty(rel);
             let Shape::State { indexes, .. } = &self.store(rel).shape else { continue };
             let tag = self.tag(rel);
-            let save_row = |columns: &[TokenStream]| quote!(__core::store::erased::save_row(#tag, &[#(#columns),*], __out, __put););
+            let save_row = |columns: &[TokenStream]| quote!(__core::tables::erased::save_row(#tag, &[#(#columns),*], __out, __put););
             let rows = self.scan_columns(rel, save_row).expect("tables have storage");
             save.extend(rows);
             let whole = indexes[0].whole();
@@ -248,7 +248,7 @@ impl Cx<'_> {
                     (#feed, _) => {
                         let __slot = <u64 as __core::data::Data>::decode(__input)?;
                         let __command = <#command as __core::data::Data>::decode(__input)?;
-                        if self.#runner.feed(__slot, __command) == Err(__core::store::machine::Unfed::Later) {
+                        if self.#runner.feed(__slot, __command) == Err(__core::tables::machine::Unfed::Later) {
                             return Err(__core::wire::WireError::Invalid("command: a later version of the program has written it"));
                         }
                         self.#runner.run(|_, _| {});
@@ -290,10 +290,10 @@ impl Cx<'_> {
             }
             fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
             fn coming_bytes(&self) -> u64 { 0 #coming }
-            fn restore(&mut self, __snapshot: __core::log::SnapshotChunks) -> ::core::result::Result<(), __core::wire::WireError> {
+            fn restore(&mut self, __snapshot: __core::wal::SnapshotChunks) -> ::core::result::Result<(), __core::wire::WireError> {
                 __snapshot.replay(self, &[#(#images),*])
             }
-            fn load_part(&mut self, __tag: u64, __part: &__core::store::machine::Part) -> bool {
+            fn load_part(&mut self, __tag: u64, __part: &__core::tables::machine::Part) -> bool {
                 match __tag { #(#images => #loads,)* _ => false }
             }
             fn replay(&mut self, __unread: &mut __core::wire::Reader<'_>) -> ::core::result::Result<(), __core::wire::WireError> {

@@ -148,7 +148,7 @@ impl Cx<'_> {
             None | Some(Dedup::Never) => quote!(true),
             Some(_) => {
                 let seen = format_ident!("__{kind}{}", rel.0);
-                self.add_field(&seen, quote!(__core::store::EventSet<(__core::id::Req, #ty)>));
+                self.add_field(&seen, quote!(__core::tables::EventSet<(__core::id::Req, #ty)>));
                 quote!(self.#seen.insert((__req, ::core::clone::Clone::clone(&__a))))
             }
         }
@@ -280,7 +280,7 @@ impl Cx<'_> {
             let fields = (0..args.len()).map(syn::Index::from);
             let (hash, send, receiver) = self.one(rel, &row_columns(&types), encoded);
             let (seen, row_ty) = (format_ident!("__sent{}", rel.0), tuple(types));
-            self.add_field(&seen, quote!(__core::store::EventSet<(u32, #row_ty)>));
+            self.add_field(&seen, quote!(__core::tables::EventSet<(u32, #row_ty)>));
             return quote! {{
                 let __to: #address = #to;
                 let __row: #row_ty = #row;

@@ -66,7 +66,7 @@ impl Physical {
         tuple(self.rest.iter().map(|&c| {
             let column = column(c);
             match self.unhashed.contains(&c) {
-                true => quote!(__core::store::Unhashed(::core::clone::Clone::clone(#column))),
+                true => quote!(__core::tables::Unhashed(::core::clone::Clone::clone(#column))),
                 false => quote!(::core::clone::Clone::clone(#column)),
             }
         }))
@@ -87,7 +87,7 @@ impl Cx<'_> {
     pub fn rest_ty(&self, rel: RelIx, index: &Physical) -> TokenStream {
         tuple(index.rest.iter().map(|c| {
             let ty = self.ty(&self.rel(rel).columns[*c]);
-            if index.unhashed.contains(c) { quote!(__core::store::Unhashed<#ty>) } else { ty }
+            if index.unhashed.contains(c) { quote!(__core::tables::Unhashed<#ty>) } else { ty }
         }))
     }
 
@@ -95,7 +95,7 @@ impl Cx<'_> {
     pub fn counted_ty(&self, rel: RelIx) -> TokenStream {
         let key = payloads(self.protocol, self.rel(rel)).iter().fold(u16::MAX, |key, c| key & !(1 << c));
         let row = self.row_ty(rel);
-        quote!(__core::store::Counted<#row, #key>)
+        quote!(__core::tables::Counted<#row, #key>)
     }
 
     /// Generates code that builds the lazy indexes which the code since the last call reads.

@@ -19,9 +19,9 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of tables in one map (`core::store::joint::MOST`).
+/// The maximum number of tables in one map (`core::tables::joint::MOST`).
 const MOST: usize = 6;
-/// The maximum number of columns in a split key (`core::store::joint::LONGEST`).
+/// The maximum number of columns in a split key (`core::tables::joint::LONGEST`).
 const LONGEST: usize = 4;
 
 /// The maximum number of columns outside a table's index prefix.
@@ -267,7 +267,7 @@ impl Cx<'_> {
                     self.part_ty(rel, p, place)
                 });
                 let parts = tuple(parts.collect::<Vec<_>>());
-                (joint_field(number), quote!(__core::store::Joint<#key, #parts>))
+                (joint_field(number), quote!(__core::tables::Joint<#key, #parts>))
             })
             .collect()
     }
@@ -276,7 +276,7 @@ impl Cx<'_> {
     fn part_ty(&self, rel: RelIx, p: &Physical, place: &Place) -> TokenStream {
         let columns = &self.rel(rel).columns;
         let rest = p.rest.iter().map(|&c| self.ty(&columns[c]));
-        let handles = p.handles.iter().map(|_| quote!(__core::store::timer::Handle));
+        let handles = p.handles.iter().map(|_| quote!(__core::tables::timer::Handle));
         let value = match (p.kind, p.handles.is_empty()) {
             (Kind::Set, true) => quote!(()),
             _ => tuple(rest.chain(handles)),
@@ -284,15 +284,15 @@ impl Cx<'_> {
         match p.kind {
             _ if place.split => {
                 let tail = self.columns_ty(rel, &p.prefix[place.key..]);
-                quote!(__core::store::Pairs<#tail, #value>)
+                quote!(__core::tables::Pairs<#tail, #value>)
             }
             Kind::Multi => {
                 let rest = self.rest_ty(rel, p);
-                quote!(__core::store::Group<#rest>)
+                quote!(__core::tables::Group<#rest>)
             }
             Kind::Ranges => {
                 let last = self.ty(&columns[p.rest[0]]);
-                quote!(__core::store::RangeSet<#last>)
+                quote!(__core::tables::RangeSet<#last>)
             }
             _ => quote!(::core::option::Option<#value>),
         }

@@ -118,7 +118,7 @@ fn module(
             #leaves
             mod __nodes {
                 use super::*;
-                use super::__core::store::shared::{Shared as __Shared, Stored as __Stored};
+                use super::__core::tables::shared::{Shared as __Shared, Stored as __Stored};
                 #nodes
             }
         }

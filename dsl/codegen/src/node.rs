@@ -56,7 +56,7 @@ impl Cx<'_> {
         let types: Vec<_> = fields.iter().map(|(_, t)| t.clone()).collect();
         let copies =
             fields.iter().map(|(name, ty)| match ty.to_string().starts_with(":: std :: vec :: Vec") {
-                true => quote!(#name: __core::store::clone_rows(&self.#name)),
+                true => quote!(#name: __core::tables::clone_rows(&self.#name)),
                 false => quote!(#name: ::core::clone::Clone::clone(&self.#name)),
             });
         let role_ty = ident(&self.protocol.role(self.plan.role).name);
@@ -107,7 +107,7 @@ impl Cx<'_> {
                 __ghosts: bool,
                 __lazy: bool,
                 __fired: [bool; #rules],
-                __facts: __core::store::erased::Facts,
+                __facts: __core::tables::erased::Facts,
                 __lost: __core::arith::Lost,
                 #(#defaults: #types,)*
             }
@@ -226,9 +226,9 @@ impl Cx<'_> {
                     -> ::core::option::Option<::std::vec::Vec<__core::value::Value>>
                 {
                     let __names = &Self::__NAMES[..Self::__STATES];
-                    __core::store::erased::some_rows(__names, &|__r, __p| self.__scan(__r, __p), __name, __skip, __most)
+                    __core::tables::erased::some_rows(__names, &|__r, __p| self.__scan(__r, __p), __name, __skip, __most)
                 }
-                fn facts(&self) -> __core::store::erased::Facts {
+                fn facts(&self) -> __core::tables::erased::Facts {
                     ::core::clone::Clone::clone(&self.__facts)
                 }
                 #shards
@@ -270,7 +270,7 @@ impl Cx<'_> {
 /// Converts a row to a type-erased tuple.
 fn row_value(columns: usize, row: &TokenStream) -> TokenStream {
     let columns = erased_columns(columns, row);
-    quote!(__core::store::erased::row(#columns))
+    quote!(__core::tables::erased::row(#columns))
 }
 
 /// A row's columns, in the form that `store::erased` takes.

@@ -55,7 +55,7 @@ impl Cx<'_> {
     /// Passes the events of a tick to the probe that samples inputs.
     pub fn sampled(&self) -> Option<TokenStream> {
         self.probes.map(|_| {
-            quote!(::anabranch_measure::worker::probe::sample(|| __core::store::erased::facts(
+            quote!(::anabranch_measure::worker::probe::sample(|| __core::tables::erased::facts(
                 &Self::__NAMES[Self::__STATES..],
                 &|__r, __p| self.__scan(__r + Self::__STATES, __p),
             ));)

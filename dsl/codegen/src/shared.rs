@@ -1,4 +1,4 @@
-//! Stores `String` and `Vec` columns as the types of `core::store::shared`, which clone without allocation.
+//! Stores `String` and `Vec` columns as the types of `core::tables::shared`, which clone without allocation.
 //!
 //! [`retyped`] changes the types in a plan. A variable that only such columns bind is shared too. The rest of the
 //! generator converts values where they enter or leave a user's expression, pattern or state machine.

@@ -91,7 +91,7 @@ impl Cx<'_> {
                 __all.into_iter()
             });
         }
-        quote!(let mut __again: __core::store::EventSet<#row_ty> = #rows.collect();)
+        quote!(let mut __again: __core::tables::EventSet<#row_ty> = #rows.collect();)
     }
     /// All late deletions of the plan.
     pub fn late_deletions(&self) -> Vec<LateDeletion> {

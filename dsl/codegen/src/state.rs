@@ -452,9 +452,9 @@ impl Cx<'_> {
                         let (a, b) = (syn::Index::from(i), syn::Index::from(n + i));
                         match c.lattice {
                             Some(Lattice::Min) => {
-                                quote!(__core::store::fold::merge_min(&mut __row.#b, &__old.#a);)
+                                quote!(__core::tables::fold::merge_min(&mut __row.#b, &__old.#a);)
                             }
-                            _ => quote!(__core::store::fold::merge_max(&mut __row.#b, &__old.#a);),
+                            _ => quote!(__core::tables::fold::merge_max(&mut __row.#b, &__old.#a);),
                         }
                     });
                     quote! {

@@ -5,7 +5,7 @@ use anabranch::core::code::{PUT, log, read_log};
 use anabranch::core::machine::{Machine, PIECE};
 use anabranch::core::node::{Layout, NodeIndex, Setup};
 use anabranch::core::sessions::Sessions;
-use anabranch::core::store::machine::Runner;
+use anabranch::core::tables::machine::Runner;
 use anabranch::core::wire::Reader;
 use anabranch::{Bytes, Data, Req};
 use anabranch_kv::commands::Op;

@@ -5,7 +5,7 @@ use crate::steps::{Entry, Stands};
 use anabranch::Bytes;
 use anabranch::client::{CallError, ConnectError};
 use anabranch::deploy::Deployment;
-use anabranch::storage::DISKS;
+use anabranch::wal::DISKS;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

@@ -10,10 +10,10 @@
 use crate::client::{LogError, Logs, Writer, batch_bytes};
 use anabranch::core::data::StableHasher;
 use anabranch::core::disk::{Disk, DiskError, DiskErrorKind};
-use anabranch::core::log::is_new;
+use anabranch::core::wal::is_new;
 use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
-use anabranch::storage::FsDisk;
+use anabranch::wal::FsDisk;
 use anabranch::{Bytes, Data};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -45,7 +45,7 @@ const FENCED: &str = "another incarnation of this node has taken over";
 
 /// Lets this program's nodes keep their data directories in logs. Call it before any node starts.
 pub fn provide() {
-    anabranch::storage::provide_logs(|file, node, cache| {
+    anabranch::wal::provide_logs(|file, node, cache| {
         let deployment = crate::load_running(file).map_err(|error| disk_error("open", node, &error))?;
         Ok(Box::new(LogDisk::open(deployment, node, cache)?))
     });

@@ -5,7 +5,7 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
 use anabranch::members::{Change, ChangeError, Survey};
-use anabranch::storage::FsDisk;
+use anabranch::wal::FsDisk;
 use anabranch_log::disk::LogDisk;
 use anabranch_log::{LogError, Logs, log};
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::machine::Machine;
-use anabranch::core::store::Map;
+use anabranch::core::tables::Map;
 use anabranch::core::wire::Reader;
 use std::sync::Arc;
 

@@ -3,9 +3,9 @@
 use anabranch::Bytes;
 use anabranch::core::data::Data;
 use anabranch::core::id::{Id, Req};
-use anabranch::core::log::{Catalog, Recovered, push_tick};
 use anabranch::core::node::{Answer, Layout, Node, NodeIndex, NodePosition, Outbox, Setup, TickArgs};
 use anabranch::core::value::Value;
+use anabranch::core::wal::{Catalog, Recovered, push_tick};
 use anabranch::core::wire::Reader;
 use anabranch_protocols::two_pc::two_pc;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Support functions for generated code, other than the containers in [`store`](crate::store).
+//! Support functions for generated code, other than the containers in [`store`](crate::tables).
 //!
 //! They are public because generated code lives in users' crates. Do not call them by hand.
 

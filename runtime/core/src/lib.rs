@@ -13,17 +13,17 @@ pub mod disk;
 pub mod host;
 pub mod id;
 #[doc(hidden)]
-pub mod log;
+pub mod link;
 pub mod machine;
 pub mod node;
 #[doc(hidden)]
 pub mod saved;
-#[doc(hidden)]
-pub mod session;
 pub mod sessions;
 #[doc(hidden)]
-pub mod store;
+pub mod tables;
 pub mod value;
+#[doc(hidden)]
+pub mod wal;
 pub mod wire;
 
 /// Formats a count and its noun for messages: `1 row`, `2 rows`.

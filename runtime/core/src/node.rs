@@ -11,10 +11,10 @@ mod descriptor;
 pub use descriptor::*;
 
 use crate::id::Req;
-use crate::log::SnapshotChunks;
 use crate::machine::History;
-use crate::store::machine::Part;
+use crate::tables::machine::Part;
 use crate::value::Value;
+use crate::wal::SnapshotChunks;
 use crate::wire::{Reader, WireError};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 #[allow(dead_code)]
 use crate::town;
 
+use anabranch_core::link::directory::Directory;
+use anabranch_core::link::points::ALL_RECORDS;
 use anabranch_core::node::{NodeIndex, instance_of};
-use anabranch_core::session::directory::Directory;
-use anabranch_core::session::points::ALL_RECORDS;
 use anabranch_core::value::Value;
 use std::time::Duration;
 use town::Town;

@@ -9,9 +9,9 @@ use crate::town;
 use anabranch_test_support::Rng;
 
 use anabranch_core::host::Breach;
+use anabranch_core::link::directory::Directory;
+use anabranch_core::link::points::ALL_RECORDS;
 use anabranch_core::node::{NodeIndex, instance_of};
-use anabranch_core::session::directory::Directory;
-use anabranch_core::session::points::ALL_RECORDS;
 use anabranch_core::value::Value;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -2,7 +2,7 @@
 //! includes all those reported as durable. Corrupted data must never be accepted.
 
 use anabranch_core::disk::{Crash, Disk, SimDisk};
-use anabranch_core::log::{
+use anabranch_core::wal::{
     Identity, Log, LogError, LogOptions, OpenError, Recovered, claim, incarnation, is_new,
 };
 use anabranch_test_support::Rng;
@@ -398,7 +398,7 @@ fn a_node_counts_as_replaced_until_it_logs_a_change() {
     for incarnation in 71..74 {
         let (recovered, mut log) = Log::open(disk.clone(), &identity(), SMALL).expect("opens");
         assert_eq!((recovered.incarnation, recovered.replaced), (incarnation, incarnation < 73));
-        assert_eq!(recovered.ends[0], (70, anabranch_core::session::points::ALL_RECORDS));
+        assert_eq!(recovered.ends[0], (70, anabranch_core::link::points::ALL_RECORDS));
         if incarnation == 72 {
             let mut batch = log.batch();
             batch.push(1, &mut b"I know what I promised".to_vec(), log.durable());
@@ -409,7 +409,7 @@ fn a_node_counts_as_replaced_until_it_logs_a_change() {
 
 #[test]
 fn a_node_counts_as_replaced_again_after_its_changes_are_discarded() {
-    use anabranch_core::log::{Note, push_note, push_tick};
+    use anabranch_core::wal::{Note, push_note, push_tick};
     for cut_off in [false, true] {
         let disk = SimDisk::new();
         claim(&mut disk.clone(), &identity(), 70, true).expect("claimed");

@@ -4,8 +4,8 @@
 use crate::town;
 
 use anabranch_core::id::Req;
+use anabranch_core::link::directory::Directory;
 use anabranch_core::node::NodeIndex;
-use anabranch_core::session::directory::Directory;
 use anabranch_core::value::Value;
 use std::net::SocketAddr;
 use town::Town;

@@ -2,7 +2,7 @@
 
 use anabranch_core::data::Bytes;
 use anabranch_core::data::Data;
-use anabranch_core::session::frame;
+use anabranch_core::link::frame;
 use anabranch_core::wire::put_varint;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

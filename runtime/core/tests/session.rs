@@ -1,10 +1,10 @@
 //! A randomized test of two endpoints with broken connections, crashes, held frames and eviction. Messages between two
 //! live incarnations must arrive exactly once and in order.
 
-use anabranch_core::session::frame::{self, Kind};
-use anabranch_core::session::hello::Refusal;
-use anabranch_core::session::stream::{Accept, Stream};
-use anabranch_core::session::{Eviction, attach};
+use anabranch_core::link::frame::{self, Kind};
+use anabranch_core::link::hello::Refusal;
+use anabranch_core::link::stream::{Accept, Stream};
+use anabranch_core::link::{Eviction, attach};
 use anabranch_test_support::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

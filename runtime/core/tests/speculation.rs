@@ -6,9 +6,9 @@ use crate::town;
 
 use anabranch_core::host::client::Completion;
 use anabranch_core::id::Req;
+use anabranch_core::link::directory::Directory;
+use anabranch_core::link::points::{ALL_RECORDS, Point};
 use anabranch_core::node::{Broken, Layout, instance_of};
-use anabranch_core::session::directory::Directory;
-use anabranch_core::session::points::{ALL_RECORDS, Point};
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use anabranch_core::data::Bytes;
 use anabranch_core::machine::Machine;
-use anabranch_core::store::machine::{Runner, Unfed};
-use anabranch_core::store::{Aggregated, EventGroups, Map, One};
+use anabranch_core::tables::machine::{Runner, Unfed};
+use anabranch_core::tables::{Aggregated, EventGroups, Map, One};
 use anabranch_test_support::Rng;
 use std::collections::BTreeMap;
 

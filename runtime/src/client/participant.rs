@@ -8,7 +8,7 @@
 //! action's requests may depend on persisted versions, but not on changes made in the same action.
 
 use super::{Client, ConnectError, RolledBack, SpeculativeSession, Uncommitted};
-use anabranch_core::session::points::Points;
+use anabranch_core::link::points::Points;
 use anabranch_core::wire::Reader;
 use std::fmt;
 
@@ -171,7 +171,7 @@ fn encode(points: &Points, numbering: [u64; 2]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use anabranch_core::session::points::Point;
+    use anabranch_core::link::points::Point;
 
     #[test]
     fn points_of_another_numbering_are_not_judged() {

@@ -1,13 +1,13 @@
 //! The current membership: the deployment file, merged with the changes that this machine's nodes have learned since.
 //!
-//! Each node stores its view of the [directory](anabranch_core::session::directory) as `NODE.directory` in `data_dir`.
+//! Each node stores its view of the [directory](anabranch_core::link::directory) as `NODE.directory` in `data_dir`.
 //! After a restart it can then find peers that have moved, and reject those that have left. The file identifies nodes
 //! by name, because their numbers change when the deployment grows.
 
 use super::{Deployment, Durability};
-use crate::storage::{summed, unsummed, write_atomically};
+use crate::wal::{summed, unsummed, write_atomically};
+use anabranch_core::link::directory::Directory;
 use anabranch_core::node::{NodeIndex, NodePosition};
-use anabranch_core::session::directory::Directory;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
@@ -32,7 +32,7 @@ impl Deployment {
         (0..self.layout().nodes()).map(NodeIndex).filter(|&node| !absent(node)).collect()
     }
 
-    /// This machine's view of the membership [directory](anabranch_core::session::directory). Fails if `data_dir`
+    /// This machine's view of the membership [directory](anabranch_core::link::directory). Fails if `data_dir`
     /// cannot be read.
     pub fn directory(&self) -> io::Result<Directory> {
         let spares = (0..self.layout().nodes()).filter(|&node| self.is_spare(NodeIndex(node)));
@@ -119,7 +119,7 @@ pub(crate) struct DirectoryFile {
 impl DirectoryFile {
     /// Writes the file atomically and durably.
     pub fn keep(&self, directory: &Directory) -> io::Result<()> {
-        self.write(directory).map_err(crate::storage::unwritten(&self.path))
+        self.write(directory).map_err(crate::wal::unwritten(&self.path))
     }
 
     fn write(&self, directory: &Directory) -> io::Result<()> {

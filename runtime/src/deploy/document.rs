@@ -188,7 +188,7 @@ impl DeploymentFile {
     pub fn write(&self) -> io::Result<()> {
         let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
         let old = fs::metadata(&path);
-        crate::storage::write_atomically(&path, &self.text)?;
+        crate::wal::write_atomically(&path, &self.text)?;
         old.map_or(Ok(()), |old| fs::set_permissions(&path, old.permissions()))
     }
 

@@ -62,7 +62,7 @@ impl Running {
         file.insert("addresses", Array::from_iter(self.addresses.iter().map(ToString::to_string)).into());
         file.insert("down", Table::from_iter(&self.down).into());
         let text = format!("# Written while the deployment runs.\n{file}");
-        crate::storage::replace_file(&Running::path(deployment_file), &text, false)
+        crate::wal::replace_file(&Running::path(deployment_file), &text, false)
     }
 
     /// Removes the running file.

@@ -6,8 +6,8 @@
 
 use super::Driver;
 use crate::calls::Calling;
+use crate::data_dir::Store;
 use crate::metrics::{DiskStats, NodeStats, PeerStats, WAITING, cpu_us, rss_bytes};
-use crate::store::Store;
 use anabranch_core::data::Schema;
 use anabranch_core::host::PeerStatus;
 use anabranch_core::value::Value;

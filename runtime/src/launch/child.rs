@@ -6,7 +6,7 @@ use crate::deploy::Deployment;
 use crate::driver::Exit;
 use crate::monitor::Board;
 use crate::start::{self, StartError};
-use crate::{logs, monitor, store};
+use crate::{data_dir, logging, monitor};
 use anabranch_core::node::{NodePosition, Protocol};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -28,7 +28,7 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
         }
         Err(error) => error.to_string(),
     };
-    logs::flush();
+    logging::flush();
     print_line(&format!("failed {}", one_line(&why)));
     1
 }
@@ -44,7 +44,7 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
     let position = deployment.find_node(&spec.node_name).ok_or("the supervisor runs a different version")?;
     let address = start::address_of(&deployment, &deployment.layout(), position);
     let timeout = Duration::from_secs(if spec.has_run { 5 } else { 0 });
-    logs::name(&spec.node_name);
+    logging::name(&spec.node_name);
     // Set the name that `top` shows, where the system allows it.
     let _ = std::fs::write("/proc/self/comm", &spec.node_name);
     let board = monitor::start(spec.monitor)?;
@@ -57,7 +57,7 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
     let peers = peers.strip_prefix("peers ").ok_or("the supervisor runs a different version")?;
     let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
     let peers = peers?;
-    store::check_present(protocol.as_ref(), &deployment, position, spec.has_run)?;
+    data_dir::check_present(protocol.as_ref(), &deployment, position, spec.has_run)?;
     let handle = Handle::default();
     let node = Incarnations {
         protocol: &protocol,
@@ -119,7 +119,7 @@ pub fn run_node(
     }
     let deployment = &Deployment { secret: deployment.create_secret()?, ..deployment.clone() };
     let addresses = deployment.addresses().unwrap_or_default();
-    logs::name(&name);
+    logging::name(&name);
     let board = monitor::start(deployment.monitor_address(deployment.layout().index(position)))?;
     let own = addresses[deployment.layout().index(position).0 as usize];
     let listener =

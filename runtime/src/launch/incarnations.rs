@@ -3,11 +3,11 @@
 //! When a node that shares its fate restarts, the host ends the incarnation. The next one is started by the code that
 //! starts a node after a crash, so only the listening socket and the monitor outlive a reset.
 
+use crate::data_dir::{self, StoreError};
 use crate::deploy::Deployment;
 use crate::driver::{Driver, Exit, Remote};
 use crate::monitor::Board;
 use crate::start::{self, StartError};
-use crate::store::{self, StoreError};
 use anabranch_core::node::{NodePosition, Protocol};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -128,7 +128,7 @@ impl Incarnations<'_> {
             }
             self.number += 1;
             on_reset();
-            store::check_present(self.protocol.as_ref(), self.deployment, self.position, true)
+            data_dir::check_present(self.protocol.as_ref(), self.deployment, self.position, true)
                 .map_err(|error| StartError::Store { node: node.clone(), error })?;
             driver = self.start()?;
         }

@@ -39,7 +39,7 @@ impl Supervised {
     ) -> Result<Supervised, StartError> {
         let all = deployment.present_nodes();
         let cluster = Cluster::new(protocol, deployment, options, &all)?;
-        crate::store::found_new_roles(&*cluster.protocol, &cluster.deployment);
+        crate::data_dir::found_new_roles(&*cluster.protocol, &cluster.deployment);
         Ok(Supervised::of(&all, cluster))
     }
 

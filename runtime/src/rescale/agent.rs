@@ -11,11 +11,11 @@ use super::journal::{Journal, Phase};
 use super::plan::{Plan, positions};
 use super::read::{self, Inventory, OldNode};
 use super::{drain, in_parallel};
+use crate::data_dir::{self, RESCALING};
 use crate::deploy::Deployment;
-use crate::storage::Unlocked;
-use crate::store::{self, RESCALING};
-use anabranch_core::log::{self, Catalog, Contents};
+use crate::wal::Unlocked;
 use anabranch_core::node::Protocol;
+use anabranch_core::wal::{self, Catalog, Contents};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -190,7 +190,7 @@ impl<'a> Agent<'a> {
             journal.iter().filter(|journal| journal.phase >= Phase::Switched && !journal.is_undoing);
         let started = installed.into_iter().find_map(|journal| {
             let has_started = |node: &&String| {
-                log::incarnation(&mut Unlocked(self.data_dir.join(node))) > journal.incarnation
+                wal::incarnation(&mut Unlocked(self.data_dir.join(node))) > journal.incarnation
             };
             journal.new.iter().find(has_started).cloned()
         });
@@ -228,7 +228,7 @@ impl<'a> Agent<'a> {
         let firsts = positions(self.deployment)
             .filter(|position| position.instance + position.partition == 0 && is_durable(position.role));
         journal.listed = firsts
-            .map(|position| store::size_line(&self.deployment.roles[usize::from(position.role)]))
+            .map(|position| data_dir::size_line(&self.deployment.roles[usize::from(position.role)]))
             .collect();
         journal.listed.extend(new.iter().map(|node| format!("{node} {}", plan.incarnation)));
         (journal.old, journal.new) = (old, members);

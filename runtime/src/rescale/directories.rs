@@ -5,11 +5,11 @@
 
 use super::journal::Journal;
 use super::{BEFORE, RescaleError};
+use crate::data_dir::{self, Nodes, RESCALING, SUPERSEDED};
 use crate::deploy::Deployment;
-use crate::storage::{self, FsDisk, LOCK, write_atomically};
-use crate::store::{self, Nodes, RESCALING, SUPERSEDED};
+use crate::wal::{self, FsDisk, LOCK, write_atomically};
 use anabranch_core::disk::{Disk, DiskError};
-use anabranch_core::session::directory::Directory;
+use anabranch_core::link::directory::Directory;
 use std::error::Error;
 use std::fs::{self, File};
 use std::io;
@@ -48,8 +48,8 @@ impl Directories<'_> {
 
     fn open_as(&self, name: &str, node_dir: &Path) -> std::result::Result<Box<dyn Disk>, DiskError> {
         match &self.deployment.storage {
-            None => storage::open_disk(node_dir),
-            Some(logs) => storage::open_in_log(logs, &format!("{}/{name}", self.deployment.name), node_dir),
+            None => wal::open_disk(node_dir),
+            Some(logs) => wal::open_in_log(logs, &format!("{}/{name}", self.deployment.name), node_dir),
         }
     }
 
@@ -97,7 +97,7 @@ impl Directories<'_> {
             let (staged, node_dir) = (self.staged(node), self.data_dir.join(node));
             if self.stays_in_place(node) {
                 if self.deployment.storage.is_some() {
-                    File::create(store::copy_mark(&node_dir))?;
+                    File::create(data_dir::copy_mark(&node_dir))?;
                 }
                 let mut staged: Box<dyn Disk> = Box::new(FsDisk::open(&staged)?);
                 replace_files(&mut staged, &mut self.open(node)?)?;
@@ -202,7 +202,7 @@ fn move_membership(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Removes all files but a marker, with which no node starts. An empty directory would look like a first start.
 fn clear(disk: &mut Box<dyn Disk>) -> Result<()> {
-    storage::write_note(disk, SUPERSEDED, "`anabranch rescale`")?;
+    wal::write_note(disk, SUPERSEDED, "`anabranch rescale`")?;
     for name in disk.list()?.iter().filter(|name| ![SUPERSEDED, LOCK].contains(&name.as_str())) {
         disk.remove(name)?;
     }
@@ -213,7 +213,7 @@ fn clear(disk: &mut Box<dyn Disk>) -> Result<()> {
 fn replace_files(from: &mut Box<dyn Disk>, to: &mut Box<dyn Disk>) -> Result<()> {
     clear(to)?;
     let mut names = from.list()?;
-    names.retain(|name| name != LOCK && name != storage::in_use::FILE && !name.ends_with(".tmp"));
+    names.retain(|name| name != LOCK && name != wal::in_use::FILE && !name.ends_with(".tmp"));
     for name in &names {
         to.create(name)?;
         for (index, block) in from.read(name)?.chunks(BLOCK).enumerate() {

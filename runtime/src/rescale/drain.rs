@@ -5,8 +5,8 @@
 //! and need neither the old layout nor a certificate.
 
 use super::error::{RescaleError, Result};
+use crate::data_dir::RESCALING;
 use crate::deploy::{Deployment, Durability};
-use crate::store::RESCALING;
 use anabranch_core::node::{Node, NodePosition, Protocol};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ impl Drain {
         // The first report covers an interval without requests. If it cannot be written, the rescale finds the rows
         // after the stop.
         if was_draining && self.is_draining {
-            let _ = crate::storage::replace_file(&self.file, &report, false);
+            let _ = crate::wal::replace_file(&self.file, &report, false);
         }
     }
 }

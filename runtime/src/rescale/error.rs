@@ -1,7 +1,7 @@
 //! The errors of rescaling.
 
-use crate::store::StoreError;
-use anabranch_core::log::RebuildError;
+use crate::data_dir::StoreError;
+use anabranch_core::wal::RebuildError;
 use std::error::Error;
 use std::path::PathBuf;
 use std::{fmt, io};
@@ -108,7 +108,7 @@ impl fmt::Display for RescaleError {
                  move both away",
                 path.display()
             ),
-            RescaleError::Open(node, error) if matches!(&**error, StoreError::Open(why) if matches!(**why, anabranch_core::log::OpenError::Disk(_))) =>
+            RescaleError::Open(node, error) if matches!(&**error, StoreError::Open(why) if matches!(**why, anabranch_core::wal::OpenError::Disk(_))) =>
             {
                 write!(f, "{node}: {error}\n  help: all nodes must be stopped")
             }

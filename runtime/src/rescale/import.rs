@@ -4,14 +4,14 @@ use super::error::{RescaleError, Result, foreign_rows, refused, storage_error};
 use super::export::Chunk;
 use super::plan::{Plan, Section};
 use super::relations::{InitialValues, empty_node};
+use crate::data_dir::{self, Program, Sampler};
 use crate::deploy::Deployment;
-use crate::storage::{FsDisk, write_note};
-use crate::store::{self, Program, Sampler};
+use crate::wal::{FsDisk, write_note};
 use anabranch_core::code::{PUT, items, log, read_log};
 use anabranch_core::disk::Disk;
-use anabranch_core::log::{Log, LogOptions, claim};
 use anabranch_core::node::{LoggedInfo, NodePosition, Protocol, TableRouting, partition_of};
 use anabranch_core::value::Value;
+use anabranch_core::wal::{Log, LogOptions, claim};
 use anabranch_core::wire::{Reader, WireError};
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
@@ -230,10 +230,10 @@ impl Target<'_> {
     pub fn write(&self, image: &Image, node_dir: &Path, incarnation: u64, is_replaced: bool) -> Result<()> {
         let write = || -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
             let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(node_dir)?);
-            let identity = store::identity(self.protocol, self.deployment, self.position);
+            let identity = data_dir::identity(self.protocol, self.deployment, self.position);
             claim(&mut disk, &identity, incarnation - 1, is_replaced)?;
-            write_note(&mut disk, store::VERSION, &store::version(self.protocol))?;
-            image.samples.iter().try_for_each(|text| write_note(&mut disk, store::ROUTING, text))?;
+            write_note(&mut disk, data_dir::VERSION, &data_dir::version(self.protocol))?;
+            image.samples.iter().try_for_each(|text| write_note(&mut disk, data_dir::ROUTING, text))?;
             Program::of(self.protocol, self.position.role).write(&mut disk)?;
             let (_, mut log) =
                 Log::open(disk, &identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;

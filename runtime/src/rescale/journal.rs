@@ -1,7 +1,7 @@
 //! The journal: how far a rescale has come in one `data_dir`, so that it can be completed or undone after a crash.
 
 use super::error::{Result, storage_error};
-use crate::storage::write_atomically;
+use crate::wal::write_atomically;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
 use std::path::Path;

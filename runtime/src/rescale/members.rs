@@ -4,8 +4,8 @@ use super::error::{Result, refused};
 use super::plan::positions;
 use super::read::Name;
 use crate::deploy::Deployment;
+use anabranch_core::link::directory::{Directory, Entry};
 use anabranch_core::node::{NodePosition, Protocol};
-use anabranch_core::session::directory::{Directory, Entry};
 use std::collections::BTreeMap;
 
 /// The newest entry of each old member slot that was ever changed.

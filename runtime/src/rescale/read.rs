@@ -3,12 +3,12 @@
 use super::directories::Directories;
 use super::error::{RescaleError, Result, refused, storage_error};
 use super::relations::InitialValues;
-use crate::storage::{Unlocked, read_note};
-use crate::store::{self, Nodes, Program, Samples, StoreError};
-use anabranch_core::log::{self, Contents, Identity, Migrations, RebuildError};
+use crate::data_dir::{self, Nodes, Program, Samples, StoreError};
+use crate::wal::{Unlocked, read_note};
+use anabranch_core::link::extent::Extent;
 use anabranch_core::node::Protocol;
 use anabranch_core::node::Purpose;
-use anabranch_core::session::extent::Extent;
+use anabranch_core::wal::{self, Contents, Identity, Migrations, RebuildError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -85,12 +85,12 @@ pub(super) fn inventory(directories: &Directories<'_>, from: &str) -> Result<Inv
         if name.ends_with(".directory") {
             let text = std::fs::read_to_string(&path).unwrap_or_default();
             // As at a node's start, a damaged file is ignored.
-            if !text.starts_with('#') || crate::storage::unsummed(&text).is_some() {
+            if !text.starts_with('#') || crate::wal::unsummed(&text).is_some() {
                 found.membership.extend(text.lines().filter(|line| !line.starts_with('#')).map(String::from));
             }
         } else if Name::parse(&name).is_some() && path.join("node").exists() {
             let owner =
-                log::owner(&mut Unlocked(path.clone())).map_err(|error| unopened(&name, error.into()))?;
+                wal::owner(&mut Unlocked(path.clone())).map_err(|error| unopened(&name, error.into()))?;
             if owner.deployment == deployment.name && owner.protocol == from {
                 found.nodes.push(name);
             } else if deployment.find_node(&name).is_some() {
@@ -134,7 +134,7 @@ pub(super) fn read(
         catalog: Vec::new(),
     };
     let recovered = if is_stopped {
-        log::read(&mut disk, &identity)
+        wal::read(&mut disk, &identity)
     } else {
         Unlocked(node_dir.clone()).recover(&identity)
     };
@@ -156,7 +156,8 @@ pub(super) fn read(
     let contents = contents.map_err(|error| RescaleError::Rebuild(node.into(), error))?;
     if is_stopped {
         let list = deployment.storage.is_none().then_some(&list);
-        store::check_final(&mut disk, list, node, &node_dir, !contents.catalog.is_empty()).map_err(failed)?;
+        data_dir::check_final(&mut disk, list, node, &node_dir, !contents.catalog.is_empty())
+            .map_err(failed)?;
     }
     let relations = contents.catalog.relation_names().zip(&contents.relations).map(|(relation, rows)| {
         let hash = |row: &[u8]| {
@@ -168,8 +169,8 @@ pub(super) fn read(
         let purpose = contents.catalog.purpose(relation);
         (relation.to_string(), OldRelation { purpose, rows: rows.iter().len(), digest })
     });
-    let version = read_note(&mut disk, store::VERSION).map_err(|error| failed(error.into()))?;
-    let is_same_version = version == Some(store::version(protocol));
+    let version = read_note(&mut disk, data_dir::VERSION).map_err(|error| failed(error.into()))?;
+    let is_same_version = version == Some(data_dir::version(protocol));
     program.is_sharded |= is_same_version && protocol.is_sharded;
     let samples = Samples::read(&mut disk).map_err(|error| failed(error.into()))?;
     let old = OldNode {
@@ -184,7 +185,7 @@ pub(super) fn read(
         relations: relations.collect(),
         is_replaced,
         extent: (extent.epoch, extent.record),
-        met: store::known_positions(&mut disk).map_err(|error| failed(error.into()))?,
+        met: data_dir::known_positions(&mut disk).map_err(|error| failed(error.into()))?,
         name,
         node_dir,
     };

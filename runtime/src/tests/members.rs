@@ -139,7 +139,7 @@ fn no_node_begins_to_follow_an_fencing_coordinator_that_has_left() {
     cutting.syncs.cut_off = Some(Duration::from_secs(600));
     let position = deployment.find_node("front.1").expect("a node");
     let open =
-        |deployment| crate::store::Store::open(protocol.as_ref(), deployment, position, || {}).map(drop);
+        |deployment| crate::data_dir::Store::open(protocol.as_ref(), deployment, position, || {}).map(drop);
     let error = open(&cutting).expect_err("refused");
     assert!(error.to_string().contains("front.0, the fencing coordinator, which has left"), "{error}");
     open(&deployment).expect("the way back is open");

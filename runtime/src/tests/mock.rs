@@ -264,7 +264,7 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn durable_rows(&self) -> usize {
         self.behaviour.snapshot().len() % 16 * 1000
     }
-    fn restore(&mut self, snapshot: anabranch_core::log::SnapshotChunks) -> Result<(), WireError> {
+    fn restore(&mut self, snapshot: anabranch_core::wal::SnapshotChunks) -> Result<(), WireError> {
         self.behaviour.restore(&snapshot.whole());
         Ok(())
     }

@@ -7,7 +7,7 @@ use crate::control::Control;
 use crate::deploy::Deployment;
 use crate::embed::LocalCluster;
 use crate::observe::{DurableEvent, Observer};
-use crate::storage::simulated;
+use crate::wal::simulated;
 use anabranch_core::disk::Crash;
 use anabranch_core::id::Req;
 use anabranch_core::node::{NodeIndex, NodePosition};

@@ -5,7 +5,7 @@ use crate::client::{CallError, Client, LoadClient, LoadOptions};
 use crate::control::Control;
 use crate::deploy::{Deployment, Durability};
 use crate::embed::LocalCluster;
-use crate::storage::simulated;
+use crate::wal::simulated;
 use anabranch_core::data::Bytes;
 use anabranch_core::disk::Crash;
 use anabranch_core::node::{NodeIndex, NodePosition};

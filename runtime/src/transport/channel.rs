@@ -4,7 +4,7 @@ use super::proof::Handshake;
 use super::tls::{Credentials, Session};
 use crate::deploy::{Deployment, Secret};
 use anabranch_core::host::{Fill, Sock, WrongPeer, append_by};
-use anabranch_core::session::hello::{Dialler, Refusal};
+use anabranch_core::link::hello::{Dialler, Refusal};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::Deployment;
 use anabranch_core::host::{Sock, WrongPeer};
-use anabranch_core::session::hello::{Dialler, Refusal};
+use anabranch_core::link::hello::{Dialler, Refusal};
 use std::io::{self, IoSlice};
 use std::net::TcpStream;
 use std::path::Path;

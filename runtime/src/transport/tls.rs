@@ -14,7 +14,7 @@ mod any_node;
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::{Deployment, certificate_name};
 use anabranch_core::host::{Sock, WrongPeer};
-use anabranch_core::session::hello::{Dialler, Refusal};
+use anabranch_core::link::hello::{Dialler, Refusal};
 use any_node::AnyNode;
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;

@@ -11,9 +11,9 @@ use anabranch_core::host::{
     Config, Environment, Exit, GroupPolicy, Host, HostObserver, Pace, SpeculationConfig,
 };
 use anabranch_core::id::Req;
-use anabranch_core::log::{Batch as Records, Catalog, Log, LogError, LogOptions, claim};
+use anabranch_core::link::extent::Extent;
 use anabranch_core::node::{Batch, Broken, CallInfo, Node, NodeIndex, Outbox, TickArgs, TimerRow, fate_of};
-use anabranch_core::session::extent::Extent;
+use anabranch_core::wal::{Batch as Records, Catalog, Log, LogError, LogOptions, claim};
 use anabranch_core::wire::Reader;
 use std::borrow::Cow;
 use std::collections::VecDeque;

@@ -6,7 +6,7 @@
 //!
 //! # Production code that runs unchanged
 //! Nodes and clients use the same [`anabranch_core::host`] as over TCP, and the same write-ahead log (WAL) and recovery
-//! ([`anabranch_core::log`]). The disk is an [`anabranch_core::disk::SimDisk`], which keeps, drops, tears or reorders
+//! ([`anabranch_core::wal`]). The disk is an [`anabranch_core::disk::SimDisk`], which keeps, drops, tears or reorders
 //! unsynced writes in a crash.
 //!
 //! # What is modelled

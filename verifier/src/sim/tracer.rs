@@ -17,9 +17,9 @@ use crate::trace::{
 use anabranch_core::count;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
+use anabranch_core::link::frame::{self, Kind as FrameKind};
+use anabranch_core::link::points::Point;
 use anabranch_core::node::{self, NodeIndex, Outbox, Protocol};
-use anabranch_core::session::frame::{self, Kind as FrameKind};
-use anabranch_core::session::points::Point;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use anabranch_lang::ir;

@@ -17,29 +17,29 @@ impl Cx<'_> {
         let prefix = self.columns_ty(rel, &p.prefix);
         if !p.handles.is_empty() {
             let rest = p.rest.iter().map(|&c| self.ty(&self.rel(rel).columns[c]));
-            let handles = p.handles.iter().map(|_| quote!(__core::store::timer::Handle));
+            let handles = p.handles.iter().map(|_| quote!(__core::tables::timer::Handle));
             let rest = tuple(rest.chain(handles));
-            return quote!(__core::store::Map<#prefix, #rest>);
+            return quote!(__core::tables::Map<#prefix, #rest>);
         }
         match p.kind {
-            Kind::Set => quote!(__core::store::Map<#prefix, ()>),
+            Kind::Set => quote!(__core::tables::Map<#prefix, ()>),
             Kind::Ranges => {
                 let last = self.ty(&self.rel(rel).columns[p.rest[0]]);
-                quote!(__core::store::Ranges<#prefix, #last>)
+                quote!(__core::tables::Ranges<#prefix, #last>)
             }
             kind => {
                 let rest = self.rest_ty(rel, p);
                 let numbered =
                     matches!(p.prefix[..], [c] if self.ty(&self.rel(rel).columns[c]).to_string() == "u64");
                 match kind {
-                    Kind::One => quote!(__core::store::One<#rest>),
+                    Kind::One => quote!(__core::tables::One<#rest>),
                     // Durable tables use a `Map`, because a snapshot can share its rows.
                     Kind::Map if numbered && self.is_table(rel) && !self.rel(rel).durable => {
-                        quote!(__core::store::Ring<#rest>)
+                        quote!(__core::tables::Ring<#rest>)
                     }
-                    Kind::Map => quote!(__core::store::Map<#prefix, #rest>),
-                    _ if p.is_lazy => quote!(__core::store::LazyIndex<#prefix, #rest>),
-                    _ => quote!(__core::store::Multi<#prefix, #rest>),
+                    Kind::Map => quote!(__core::tables::Map<#prefix, #rest>),
+                    _ if p.is_lazy => quote!(__core::tables::LazyIndex<#prefix, #rest>),
+                    _ => quote!(__core::tables::Multi<#prefix, #rest>),
                 }
             }
         }
@@ -58,7 +58,7 @@ impl Cx<'_> {
                 Shape::Instances(_) => {}
                 Shape::Event { set } => {
                     let list = if *set {
-                        quote!(__core::store::EventSet<#row>)
+                        quote!(__core::tables::EventSet<#row>)
                     } else {
                         quote!(::std::vec::Vec<#row>)
                     };
@@ -67,7 +67,7 @@ impl Cx<'_> {
                         if !index.columns.is_empty() {
                             let prefix = self.columns_ty(rel, &index.columns);
                             let chain = chain_field(rel, anabranch_lang::plan::IndexIx(i as u32));
-                            out.push((chain, quote!(__core::store::EventIndex<#prefix>)));
+                            out.push((chain, quote!(__core::tables::EventIndex<#prefix>)));
                         }
                     }
                     match &relation.class {
@@ -78,17 +78,17 @@ impl Cx<'_> {
                                     Some((table, ..))
                                         if self.deletions_are_final(table) && !self.jitters(rel) =>
                                     {
-                                        quote!(__core::store::timer::Line<#row>)
+                                        quote!(__core::tables::timer::Line<#row>)
                                     }
-                                    Some(_) => quote!(__core::store::timer::Queue<#row>),
-                                    None => quote!(__core::store::timer::Timer<#row>),
+                                    Some(_) => quote!(__core::tables::timer::Queue<#row>),
+                                    None => quote!(__core::tables::timer::Timer<#row>),
                                 };
                                 out.push((field("timer", rel), kind));
                             }
                         }
                         Class::Event { aggregate: Some(spec) } => {
                             let (group, accumulators) = self.aggregate_types(rel);
-                            let groups = quote!(__core::store::EventGroups<#group, #accumulators>);
+                            let groups = quote!(__core::tables::EventGroups<#group, #accumulators>);
                             out.push((field("g", rel), groups));
                             if spec.enumerates {
                                 let keys = self.enumerated_ty(rel);
@@ -116,7 +116,7 @@ impl Cx<'_> {
                         Accumulator::None | Accumulator::Direct => {}
                         Accumulator::Counted => out.push((field("c", rel), self.counted_ty(rel))),
                         Accumulator::Pending => {
-                            out.push((field("c", rel), quote!(__core::store::Pending<#row>)))
+                            out.push((field("c", rel), quote!(__core::tables::Pending<#row>)))
                         }
                         Accumulator::Candidates => {
                             out.push((field("cand", rel), quote!(::std::vec::Vec<#row>)))
@@ -132,7 +132,7 @@ impl Cx<'_> {
                             let results = tuple((0..spec.functions.len()).map(|j| self.result_ty(rel, j)));
                             out.push((
                                 field("g", rel),
-                                quote!(__core::store::Aggregated<#group, #accumulators, #results>),
+                                quote!(__core::tables::Aggregated<#group, #accumulators, #results>),
                             ));
                             if *accumulator == Accumulator::GroupsCounted {
                                 out.push((field("c", rel), self.counted_ty(rel)));
@@ -141,7 +141,7 @@ impl Cx<'_> {
                     }
                     for (on, kind) in [(relation.track.new, "n"), (relation.track.old, "o")] {
                         if on {
-                            out.push((field(kind, rel), quote!(__core::store::Net<#row>)));
+                            out.push((field(kind, rel), quote!(__core::tables::Net<#row>)));
                         }
                     }
                     if self.in_fixpoint(rel) {
@@ -149,11 +149,11 @@ impl Cx<'_> {
                     }
                     if let Some(key) = relation.checked_key {
                         let key = self.columns_ty(rel, &(0..key).collect::<Vec<_>>());
-                        out.push((field("kc", rel), quote!(__core::store::Map<#key, u32>)));
+                        out.push((field("kc", rel), quote!(__core::tables::Map<#key, u32>)));
                         out.push((field("over", rel), quote!(::std::vec::Vec<#key>)));
                     }
                     if !stored.enumerable {
-                        out.push((field("sh", rel), quote!(__core::store::erased::Traced)));
+                        out.push((field("sh", rel), quote!(__core::tables::erased::Traced)));
                     }
                     if self.is_table(rel) {
                         out.push((field("b", rel), quote!(::std::vec::Vec<(#row, u32)>)));
@@ -178,7 +178,7 @@ impl Cx<'_> {
         }
         for (id, machine) in self.machines() {
             let ty = machine.implementation.stream();
-            let runner = blamed(quote!(__core::store::machine::Runner<#ty>), name_of(ty));
+            let runner = blamed(quote!(__core::tables::machine::Runner<#ty>), name_of(ty));
             out.push((format_ident!("__machine{}", id.0), runner));
             out.push((format_ident!("__next{}", id.0), quote!(u64)));
         }

@@ -166,7 +166,7 @@ impl Cx<'_> {
         quote! {
             const __NAMES: &'static [&'static str] = &[#(#names),*];
             const __STATES: usize = #states;
-            fn __scan(&self, __relation: usize, __page: &mut __core::store::erased::Page) -> bool {
+            fn __scan(&self, __relation: usize, __page: &mut __core::tables::erased::Page) -> bool {
                 match __relation {
                     #(#arms)*
                     _ => {}
@@ -175,7 +175,7 @@ impl Cx<'_> {
             }
             #[cold]
             fn __collect(&mut self) {
-                self.__facts = __core::store::erased::facts(Self::__NAMES, &|__r, __p| self.__scan(__r, __p));
+                self.__facts = __core::tables::erased::facts(Self::__NAMES, &|__r, __p| self.__scan(__r, __p));
             }
         }
     }

@@ -75,7 +75,7 @@ impl Cx<'_> {
                 let list = event_field(rel);
                 out.extend(match set {
                     true => quote!(self.#list.clear();),
-                    false => quote!(__core::store::clear(&mut self.#list);),
+                    false => quote!(__core::tables::clear(&mut self.#list);),
                 });
                 for (i, index) in self.rel(rel).indexes.iter().enumerate() {
                     if !index.columns.is_empty() {
@@ -132,7 +132,7 @@ impl Cx<'_> {
             let own = self.own(rel, [("delay", Some(delay)), ("most", most), ("jitter", jitter.as_ref())]);
             let delay = self.delay(delay, "wait");
             let jitter = jitter.as_ref().map_or_else(|| quote!(0), |j| self.delay(j, "millis"));
-            let tick = quote!(__core::store::timer::Tick {
+            let tick = quote!(__core::tables::timer::Tick {
                 now: __args.now_ms, delay: #delay, jitter: #jitter, seed: __args.seed,
             });
             out.extend(match own {

@@ -72,7 +72,7 @@ impl Cx<'_> {
         let own: Vec<_> = own.collect();
         let row = self.row_ty(timer);
         (!own.is_empty()).then(|| {
-            quote!(|__row: &#row| __core::store::timer::Own { #(#own)* ..::core::default::Default::default() })
+            quote!(|__row: &#row| __core::tables::timer::Own { #(#own)* ..::core::default::Default::default() })
         })
     }
 

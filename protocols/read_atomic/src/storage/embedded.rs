@@ -102,7 +102,7 @@ impl Embedded {
         // Creates the table, because reads fail without it.
         apply(&database, &[]).map_err(cannot_open)?;
         // `redb` fsyncs the file, but not its directory entry.
-        anabranch::storage::sync_directories(path).map_err(cannot_open)?;
+        anabranch::wal::sync_directories(path).map_err(cannot_open)?;
         let inode = inode_of(path);
         let file = Arc::new(File { path: path.to_path_buf(), inode, database: RwLock::new(Some(database)) });
         let written = file.clone();

@@ -1,8 +1,8 @@
 //! Detecting and reporting rows that violate a key.
 
 use crate::node::Broken;
-use crate::store::machine::Unfed;
-use crate::store::map::hash_of;
+use crate::tables::machine::Unfed;
+use crate::tables::map::hash_of;
 use hashbrown::HashTable;
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -1,9 +1,9 @@
 //! Addressing messages, and putting them into a tick's outbox.
 
 use crate::data::{Address, Data};
+use crate::link::frame::Tail;
 use crate::node::{Batch, Layout, NodeIndex, Outbox};
 use crate::node::{instance_of, partition_of};
-use crate::session::frame::Tail;
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::ops::Range;

@@ -16,8 +16,8 @@ use super::membership::Membership;
 use super::network::Network;
 use super::peers::Peers;
 use crate::data::StableHasher;
+use crate::link::frame::Kind;
 use crate::node::NodeIndex;
-use crate::session::frame::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

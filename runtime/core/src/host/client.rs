@@ -24,15 +24,15 @@ use super::receive::ACK_BYTES;
 use super::{HEARD, LEFT, Pace};
 use crate::data::Bytes;
 use crate::id::Req;
+use crate::link::directory::Directory;
+use crate::link::frame::{Cause, Header, Kind, Tail};
+use crate::link::hello::{self, Dialler, Refusal};
+use crate::link::placement::Placement;
+use crate::link::stream::Stream;
+use crate::link::version::Version;
 use crate::node::{
     Layout, NodeIndex, Protocol, RequestRoute, RoleLayout, instance_of, partition_of, shard_of, shards,
 };
-use crate::session::directory::Directory;
-use crate::session::frame::{Cause, Header, Kind, Tail};
-use crate::session::hello::{self, Dialler, Refusal};
-use crate::session::placement::Placement;
-use crate::session::stream::Stream;
-use crate::session::version::Version;
 use crate::sessions::REMEMBERED_FOR;
 use crate::wire::Reader;
 use alarms::Alarm;

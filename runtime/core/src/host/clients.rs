@@ -4,7 +4,7 @@
 //! with new output is in the dirty list once, until the round's write.
 
 use super::links::SILENT;
-use crate::session::stream::Stream;
+use crate::link::stream::Stream;
 use rustc_hash::FxHashMap;
 use std::ops::{Index, IndexMut, Range};
 use std::time::Duration;

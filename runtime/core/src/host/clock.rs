@@ -11,7 +11,7 @@
 
 use super::membership::Membership;
 use super::{Config, PROGRESS_TIMEOUT};
-use crate::session::hello::Refusal;
+use crate::link::hello::Refusal;
 use crate::sessions::REMEMBERED_FOR;
 use std::time::Duration;
 

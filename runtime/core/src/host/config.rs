@@ -1,11 +1,11 @@
 //! The settings of a host.
 
 use super::SpeculationConfig;
+use crate::link::directory::Directory;
+use crate::link::extent::{Extent, PeerIncarnation};
+use crate::link::hello::{self, Dialler};
+use crate::link::version::Version;
 use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of};
-use crate::session::directory::Directory;
-use crate::session::extent::{Extent, PeerIncarnation};
-use crate::session::hello::{self, Dialler};
-use crate::session::version::Version;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! One non-blocking connection, with its buffers for unparsed input and for control frames.
 
 use crate::data::Bytes;
-use crate::session::frame::{self, Cause, FrameError, Header};
-use crate::session::hello::{Dialler, Refusal};
-use crate::session::points::{self, Points};
-use crate::session::stream::Stream;
+use crate::link::frame::{self, Cause, FrameError, Header};
+use crate::link::hello::{Dialler, Refusal};
+use crate::link::points::{self, Points};
+use crate::link::stream::Stream;
 use crate::wire::WireError;
 use std::io::{self, ErrorKind, IoSlice};
 use std::ops::Range;
@@ -321,7 +321,7 @@ impl<S: Sock> Conn<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::frame::Kind;
+    use crate::link::frame::Kind;
 
     /// A socket that takes a few bytes at a time.
     struct Narrow {

@@ -9,10 +9,10 @@
 use super::conn::Sock as _;
 use super::links::{Link, With};
 use super::{DEPLOYMENT, Environment, Exit, Host, Throttle, WARN_EVERY};
-use crate::session::attach;
-use crate::session::extent::{Extent, PeerIncarnation};
-use crate::session::frame::{FrameError, Header, Kind};
-use crate::session::hello::{Dialler, Hello, Refusal, Welcome, address_hash};
+use crate::link::attach;
+use crate::link::extent::{Extent, PeerIncarnation};
+use crate::link::frame::{FrameError, Header, Kind};
+use crate::link::hello::{Dialler, Hello, Refusal, Welcome, address_hash};
 use std::io;
 use std::time::Duration;
 

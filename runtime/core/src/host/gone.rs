@@ -8,7 +8,7 @@
 //! Under speculation the event has its request's dependencies, and a client reports only responses that are certain.
 
 use crate::id::Req;
-use crate::session::points::Points;
+use crate::link::points::Points;
 use std::collections::BTreeMap;
 
 /// In place of a request's tag: the client has a response to the request with this number.

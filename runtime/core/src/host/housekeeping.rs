@@ -3,9 +3,9 @@
 
 use super::links::With;
 use super::{Environment, Exit, Host};
-use crate::session::Eviction;
-use crate::session::frame::{Header, Kind};
-use crate::session::hello::Refusal;
+use crate::link::Eviction;
+use crate::link::frame::{Header, Kind};
+use crate::link::hello::Refusal;
 use std::time::Duration;
 
 /// A graceful shutdown ends when the node has had no output for this long.

@@ -1,7 +1,7 @@
 //! Nodes that join, leave and move while the others serve.
 //!
 //! A change starts at one node ([`Host::change`](super::Host::change)), and spreads in the
-//! [directory](crate::session::directory). Messages to an empty member slot are dropped: to the protocol, that node is
+//! [directory](crate::link::directory). Messages to an empty member slot are dropped: to the protocol, that node is
 //! down.
 //!
 //! **Invariant.** No message to a live node is dropped. A new node is live from the moment at which any node admits
@@ -14,9 +14,9 @@
 
 use super::peers::Peers;
 use super::{Config, PROGRESS_TIMEOUT};
+use crate::link::directory::Directory;
+use crate::link::hello::Refusal;
 use crate::node::{Node, NodeIndex, shard_of};
-use crate::session::directory::Directory;
-use crate::session::hello::Refusal;
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -55,9 +55,9 @@ pub use outside::{Environment, HostObserver};
 pub use speculation::{Breach, SpeculationConfig};
 pub use trace::{Input, Span};
 
+use crate::link::directory::Directory;
+use crate::link::points::Point;
 use crate::node::{Node, NodeIndex, Outbox};
-use crate::session::directory::Directory;
-use crate::session::points::Point;
 use backpressure::{Backpressure, Cluster};
 use barrier::Barrier;
 use clock::{Clock, Throttle};

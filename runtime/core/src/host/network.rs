@@ -4,7 +4,7 @@ use super::clients::Clients;
 use super::conn::Sock;
 use super::links::Links;
 use super::peers::Peers;
-use crate::session::frame::{Header, Kind};
+use crate::link::frame::{Header, Kind};
 use std::time::Duration;
 
 pub(super) struct Network<S> {

@@ -2,10 +2,10 @@
 
 use super::{Sock, Span, TIMERS_AT_ONCE};
 use crate::id::Req;
+use crate::link::directory::Directory;
+use crate::link::extent::PeerIncarnation;
+use crate::link::placement::Placement;
 use crate::node::{Batch, Broken, Node, Outbox, TickArgs, TimerRow};
-use crate::session::directory::Directory;
-use crate::session::extent::PeerIncarnation;
-use crate::session::placement::Placement;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;

@@ -4,10 +4,10 @@
 //! or connection has new output is in the dirty list until the round's write.
 
 use super::PROGRESS_TIMEOUT;
-use crate::session::Eviction;
-use crate::session::directory::Directory;
-use crate::session::extent::PeerIncarnation;
-use crate::session::stream::Stream;
+use crate::link::Eviction;
+use crate::link::directory::Directory;
+use crate::link::extent::PeerIncarnation;
+use crate::link::stream::Stream;
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut, Range};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(super) struct Peer {
     pub stream: Stream,
     /// The boot id from the peer's last accepted handshake.
     pub boot: Option<u64>,
-    /// The [number](crate::session::frame::Header::hello) of that handshake.
+    /// The [number](crate::link::frame::Header::hello) of that handshake.
     pub handshake: u64,
     /// The last known incarnation. This node may have met it before its own restart.
     pub last_known: PeerIncarnation,

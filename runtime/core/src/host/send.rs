@@ -5,9 +5,9 @@ use super::links::{Link, With};
 use super::{Environment, Exit, Host};
 use crate::code::Nodes;
 use crate::data::Bytes;
+use crate::link::frame::{Cause, Kind, Tail};
+use crate::link::points::Points;
 use crate::node::{Answer, Batch, Reply};
-use crate::session::frame::{Cause, Kind, Tail};
-use crate::session::points::Points;
 use std::io;
 use std::time::Duration;
 

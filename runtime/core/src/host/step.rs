@@ -2,9 +2,9 @@
 
 use super::{Environment, Exit, Host, HostObserver, Input, Span, Throttle, WARN_EVERY};
 use crate::id::Req;
+use crate::link::frame::Cause;
+use crate::link::points::Points;
 use crate::node::{Broken, TickArgs};
-use crate::session::frame::Cause;
-use crate::session::points::Points;
 use crate::wire::{Reader, WireError};
 
 /// The macro-steps on a node's messages to itself, after which the network is read again.

@@ -5,7 +5,7 @@
 //! timers send later belongs to no trace.
 
 use crate::data::StableHasher;
-use crate::session::frame::Cause;
+use crate::link::frame::Cause;
 use std::time::Duration;
 
 /// The least interval between two traced requests of clients, since each costs a round.

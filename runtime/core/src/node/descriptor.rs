@@ -343,7 +343,7 @@ pub struct LoggedInfo {
 }
 
 /// What the rows of a durable relation are. The compiler states it for a program; for stored data,
-/// [`Catalog::purpose`](crate::log::Catalog::purpose) infers it.
+/// [`Catalog::purpose`](crate::wal::Catalog::purpose) infers it.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Purpose {
     /// A table, variable or event of the user.

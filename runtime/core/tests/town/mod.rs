@@ -6,10 +6,10 @@ pub mod mock;
 
 use anabranch_core::host::client::{Client, Completion};
 use anabranch_core::host::{Breach, Config, Environment, Exit, Host, Limits, Sock, Span, SpeculationConfig};
-use anabranch_core::log::{Catalog, Recovered};
+use anabranch_core::link::directory::Directory;
+use anabranch_core::link::extent::Extent;
 use anabranch_core::node::{Batch, Layout, Node, NodeIndex, Protocol, Setup};
-use anabranch_core::session::directory::Directory;
-use anabranch_core::session::extent::Extent;
+use anabranch_core::wal::{Catalog, Recovered};
 use mock::ASK;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

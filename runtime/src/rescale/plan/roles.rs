@@ -1,13 +1,13 @@
 //! Groups the old data directories by role, and checks that none is missing or outdated.
 
 use super::Planner;
+use crate::data_dir::StoreError;
 use crate::rescale::error::{RescaleError, Result, refused};
 use crate::rescale::read::{Name, OldNode};
-use crate::store::StoreError;
-use anabranch_core::log::Catalog;
+use anabranch_core::link::extent::Extent;
 use anabranch_core::node::Purpose;
 use anabranch_core::node::{Layout, NodePosition, RoleLayout};
-use anabranch_core::session::extent::Extent;
+use anabranch_core::wal::Catalog;
 use std::collections::{BTreeMap, BTreeSet};
 
 const GATHER: &str = "\n  help: rescale with `--target`, so that all hosts take part; a node that has lost its disk \

@@ -1,8 +1,8 @@
 //! Why a client cannot reach a node, or cannot send a request at all.
 
 use crate::host::conn::WrongPeer;
-use crate::session::frame::FrameError;
-use crate::session::hello::Refusal;
+use crate::link::frame::FrameError;
+use crate::link::hello::Refusal;
 use crate::wire::WireError;
 use std::borrow::Cow;
 use std::io;

@@ -5,10 +5,10 @@
 
 use super::{CallError, Client, Phase, Remote, To, Window, shard_session};
 use crate::host::conn::Sock;
+use crate::link::directory::Directory;
+use crate::link::hello::layout_hash;
+use crate::link::placement::Placement;
 use crate::node::NodeIndex;
-use crate::session::directory::Directory;
-use crate::session::hello::layout_hash;
-use crate::session::placement::Placement;
 use std::sync::Arc;
 use std::time::Duration;
 

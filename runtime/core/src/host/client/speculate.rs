@@ -6,9 +6,9 @@
 
 use super::{CallError, Client, Completion, HEARD, LEFT, Phase};
 use crate::host::conn::Sock;
-use crate::session::frame::{Cause, Header, Kind};
-use crate::session::hello::Refusal;
-use crate::session::points::{Barrier, Point, Points, Verdict, push_head};
+use crate::link::frame::{Cause, Header, Kind};
+use crate::link::hello::Refusal;
+use crate::link::points::{Barrier, Point, Points, Verdict, push_head};
 use crate::wire::WireError;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,14 +5,14 @@ use super::{
     nanos,
 };
 use crate::host::conn::{Fill, Sock};
+use crate::link::attach;
+use crate::link::directory::Directory;
+use crate::link::frame::{FrameError, Header, Kind};
+use crate::link::hello::{Dialler, Hello, Refusal, Welcome};
+use crate::link::placement::Placement;
+use crate::link::points::MAX_DEPENDENCY_HEADER;
+use crate::link::stream::Accept;
 use crate::node::NodeIndex;
-use crate::session::attach;
-use crate::session::directory::Directory;
-use crate::session::frame::{FrameError, Header, Kind};
-use crate::session::hello::{Dialler, Hello, Refusal, Welcome};
-use crate::session::placement::Placement;
-use crate::session::points::MAX_DEPENDENCY_HEADER;
-use crate::session::stream::Accept;
 use crate::wire::{Reader, WireError};
 use std::time::Duration;
 

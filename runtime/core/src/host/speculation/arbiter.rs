@@ -13,7 +13,7 @@
 //! - A fencing coordinator that was replaced while it was partitioned has fenced all other nodes, and may announce that
 //!   to a node that is unaware of the replacement. So no node ever discards acknowledged records, whichever node
 //!   announces the cut.
-//! - A node that leaves permanently records the end of its own WAL in the [directory](crate::session::directory).
+//! - A node that leaves permanently records the end of its own WAL in the [directory](crate::link::directory).
 
 use super::{Speculation, about, read};
 use crate::host::clock::Clock;
@@ -22,9 +22,9 @@ use crate::host::durability::Durability;
 use crate::host::membership::{Membership, MembershipError};
 use crate::host::network::Network;
 use crate::host::peers::Peers;
-use crate::session::directory::Directory;
-use crate::session::frame::Kind;
-use crate::session::points::{ALL_RECORDS, Points, WalStatus, push_end};
+use crate::link::directory::Directory;
+use crate::link::frame::Kind;
+use crate::link::points::{ALL_RECORDS, Points, WalStatus, push_end};
 use crate::wire::WireError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -6,9 +6,9 @@
 
 use crate::host::TIMERS_AT_ONCE;
 use crate::id::Req;
-use crate::log::RecoveredHistory;
+use crate::link::points::{Point, Points};
 use crate::node::{Node, NodeIndex, Outbox, TickArgs, TimerRow};
-use crate::session::points::{Point, Points};
+use crate::wal::RecoveredHistory;
 use crate::wire::Reader;
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -27,12 +27,12 @@ use super::durability::Durability;
 use super::network::Network;
 use super::{Config, Environment};
 use crate::id::Req;
-use crate::log::{Note, RecoveredHistory, push_note};
+use crate::link::directory::Directory;
+use crate::link::extent::Extent;
+use crate::link::frame::{Header, Kind};
+use crate::link::points::{Barrier, Point, Points, Verdict, WalStatus, push_head};
 use crate::node::{Broken, Node};
-use crate::session::directory::Directory;
-use crate::session::extent::Extent;
-use crate::session::frame::{Header, Kind};
-use crate::session::points::{Barrier, Point, Points, Verdict, WalStatus, push_head};
+use crate::wal::{Note, RecoveredHistory, push_note};
 use crate::wire::{Reader, WireError, put_varint};
 use ahead::Ahead;
 use arbiter::Fencing;
@@ -59,7 +59,7 @@ const BARRIERS: usize = 1024;
 pub struct SpeculationConfig {
     /// By node: whether it speculates.
     pub nodes: Vec<bool>,
-    /// Where this node's earlier incarnations ended ([`Recovered::ends`](crate::log::Recovered::ends)).
+    /// Where this node's earlier incarnations ended ([`Recovered::ends`](crate::wal::Recovered::ends)).
     pub ends: Vec<(u64, u64)>,
     /// The snapshot and records that the node was recovered from.
     pub past: Option<RecoveredHistory>,

@@ -7,8 +7,8 @@
 use super::Speculation;
 use super::journal::{State, Taken};
 use crate::host::{Environment, Exit, Host, HostObserver, Limits};
+use crate::link::points::{Point, Points, Verdict};
 use crate::node::{Broken, TickArgs};
-use crate::session::points::{Point, Points, Verdict};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Copying the state is cheap while it takes one part in this many of the node's time.

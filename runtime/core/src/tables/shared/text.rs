@@ -193,7 +193,7 @@ impl Data for Text {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::map::hash_of;
+    use crate::tables::map::hash_of;
 
     fn samples() -> Vec<String> {
         let ends = ["", "\0", "\0\0", "b", "é", "\u{7f}", "\u{10ffff}"];

@@ -4,9 +4,9 @@ use super::Recovered;
 use super::catalog::{Catalog, Migrations, Missed, Translation};
 use crate::code::items;
 use crate::data::Data;
+use crate::link::points::Points;
 use crate::machine::PIECE;
 use crate::node::{Node, Protocol};
-use crate::session::points::Points;
 use crate::wire::{Reader, WireError, hand_over, put_varint};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -26,7 +26,7 @@ pub enum Note {
     On(Points),
     /// This number of records directly before this one were rolled back.
     Void(u64),
-    /// A node's name (empty in the old encoding), and its encoded [`WalStatus`](crate::session::points::WalStatus). The
+    /// A node's name (empty in the old encoding), and its encoded [`WalStatus`](crate::link::points::WalStatus). The
     /// note is valid even in a rolled-back record.
     ///
     /// - For another node, it gives the last surviving WAL record of each of that node's earlier incarnations.

@@ -2,7 +2,7 @@
 //!
 //! A program without parts, shards and totals has no such file.
 
-use crate::storage::{read_note, write_note};
+use crate::wal::{read_note, write_note};
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::node::Protocol;
 use serde::{Deserialize, Serialize};

@@ -273,7 +273,7 @@ pub(super) struct NodeFile {
     pub segment: u64,
     /// The node lost its state with an earlier data directory.
     pub replaced: bool,
-    /// Where earlier incarnations ended ([`WalStatus::ends`](crate::session::points::WalStatus::ends)).
+    /// Where earlier incarnations ended ([`WalStatus::ends`](crate::link::points::WalStatus::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 

@@ -4,9 +4,9 @@ use super::founding::{check_sizes, removed_role};
 use super::routing::{Samples, check_routing};
 use super::{StoreError, identity};
 use crate::deploy::{Deployment, Durability};
-use crate::storage::{OpenError, Unlocked};
-use anabranch_core::log::is_new;
+use crate::wal::{OpenError, Unlocked};
 use anabranch_core::node::{NodePosition, Protocol, Setup};
+use anabranch_core::wal::is_new;
 
 /// Why the deployment could not start in its `data_dir` on this machine: each error with its node, if it has one.
 /// Changes nothing.

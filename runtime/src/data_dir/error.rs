@@ -1,9 +1,9 @@
 //! Why a data directory cannot be used, and what the operator can do.
 
 use super::checks::{FENCING_COORDINATOR, ORIGIN, SUPERSEDED, copy_mark};
-use crate::storage::{LogError, OpenError};
+use crate::wal::{LogError, OpenError};
 use anabranch_core::disk::DiskError;
-use anabranch_core::log::RebuildError;
+use anabranch_core::wal::RebuildError;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -161,7 +161,7 @@ impl fmt::Display for StoreError {
                  help: only if the node has not run since the copy was made, as when a directory is moved after a \
                  crash, confirm that by removing the file `{}` from it",
                 node_dir.display(),
-                crate::storage::in_use::FILE
+                crate::wal::in_use::FILE
             ),
             StoreError::Diverged(node) => write!(
                 f,

@@ -3,7 +3,7 @@
 use super::format::{self, Kind, NodeFile, segment_name};
 use super::{Batch, Identity, LogError, Recovered, Snapshot};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::session::points::{ALL_RECORDS, push_end};
+use crate::link::points::{ALL_RECORDS, push_end};
 
 /// Size limits of WAL segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

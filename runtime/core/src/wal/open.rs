@@ -6,7 +6,7 @@ use super::format::{self, Kind, NodeFile, SEGMENT, any_record, number, record, s
 use super::write::write_node_file;
 use super::{Identity, Log, LogOptions, OpenError, SnapshotChunks};
 use crate::disk::{Disk, DiskError};
-use crate::session::points::{ALL_RECORDS, push_end};
+use crate::link::points::{ALL_RECORDS, push_end};
 
 /// The state that a restarted node starts from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,7 +27,7 @@ pub struct Recovered {
     /// The torn tail that was truncated, if any.
     pub cut: Option<TornTail>,
     /// Where earlier incarnations ended, the last one included
-    /// ([`WalStatus::ends`](crate::session::points::WalStatus::ends)).
+    /// ([`WalStatus::ends`](crate::link::points::WalStatus::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 

@@ -5,7 +5,7 @@
 //! `routing`: requests, commands of state machines, and a shard's rows, since a clone may have foreign ones too.
 
 use super::StoreError;
-use crate::storage::read_note;
+use crate::wal::read_note;
 use anabranch_core::code::{PUT, read_log};
 use anabranch_core::data::{Data, Schema};
 use anabranch_core::disk::{Disk, DiskError};

@@ -1,7 +1,7 @@
 //! A timer queue for rows that are nearly all removed before they are due.
 
 use super::{Handle, Queue, Tick};
-use crate::store::map::Map;
+use crate::tables::map::Map;
 use std::hash::Hash;
 
 /// A waiting row, or the gap that a removed row left.

@@ -3,7 +3,7 @@
 use super::{Catalog, Migrations, New, Relation, Source, Translation};
 use crate::code::{PUT, log};
 use crate::data::Schema;
-use crate::log::RebuildError;
+use crate::wal::RebuildError;
 use crate::wire::{Reader, WireError};
 
 /// Given a relation, a column and its type, returns the encoded value for rows that were written without that column.
@@ -87,7 +87,7 @@ impl Catalog {
     }
 
     /// The translation from the catalog of an earlier version to this one.
-    pub(in crate::log) fn upgrade_from(
+    pub(in crate::wal) fn upgrade_from(
         &self,
         earlier: &Catalog,
         migrations: &Migrations,
@@ -99,7 +99,7 @@ impl Catalog {
         earlier.translation(self, migrations, &firsts, &|_| None, &is_copy).map_err(RebuildError::Changed)
     }
 
-    pub(in crate::log) fn relations(&self) -> &[Relation] {
+    pub(in crate::wal) fn relations(&self) -> &[Relation] {
         &self.relations
     }
 

@@ -1,4 +1,4 @@
-//! A node's write-ahead log (WAL): the core's [log](anabranch_core::log), with a disk and I/O threads.
+//! A node's write-ahead log (WAL): the core's [log](anabranch_core::wal), with a disk and I/O threads.
 //!
 //! The node appends one record per tick, and continues. The WAL thread writes and fsyncs all records that have
 //! accumulated (group commit), and reports the last durable one. At most one fsync is in flight, so a slower disk gets
@@ -8,13 +8,13 @@ mod fs;
 pub(crate) mod in_use;
 mod unlocked;
 
-pub use anabranch_core::log::{Identity, LogError, OpenError, Recovered, TornTail};
+pub use anabranch_core::wal::{Identity, LogError, OpenError, Recovered, TornTail};
 pub use fs::{FsDisk, sync_directories};
 pub(crate) use fs::{LOCK, fault};
 pub(crate) use unlocked::Unlocked;
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
-use anabranch_core::log::{Batch, Log, LogOptions, Snapshot};
+use anabranch_core::wal::{Batch, Log, LogOptions, Snapshot};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};

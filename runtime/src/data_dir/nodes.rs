@@ -13,7 +13,7 @@
 
 use super::{StoreError, fresh_incarnation};
 use crate::deploy::RoleDeployment;
-use crate::storage;
+use crate::wal;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -134,7 +134,7 @@ impl Nodes {
         let torn = fs::read(&self.path)?.last().is_some_and(|last| *last != b'\n');
         file.write_all(format!("{}{node}{least}\n", if torn { "\n" } else { "" }).as_bytes())?;
         file.sync_all()?;
-        storage::sync_directories(data)
+        wal::sync_directories(data)
     }
 }
 

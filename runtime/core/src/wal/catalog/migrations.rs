@@ -29,7 +29,7 @@ impl Migrations {
     }
 
     /// Renames relations and then columns, unless the new name is taken. Returns a message for each.
-    pub(in crate::log) fn rename(&self, catalog: &mut Catalog) -> Vec<String> {
+    pub(in crate::wal) fn rename(&self, catalog: &mut Catalog) -> Vec<String> {
         let (relations, columns): (Vec<&Migration>, _) =
             self.declared.iter().partition(|m| m.column.is_none());
         let mut done = Vec::new();
@@ -63,7 +63,7 @@ impl Migrations {
     }
 
     /// The catalog without what is dropped on purpose.
-    pub(in crate::log) fn without_dropped(&self, mut catalog: Catalog) -> Catalog {
+    pub(in crate::wal) fn without_dropped(&self, mut catalog: Catalog) -> Catalog {
         catalog.relations.retain(|relation| !self.drops(&relation.name, None));
         for relation in &mut catalog.relations {
             let is_kept = |(column, _): &(String, _)| !self.drops(&relation.name, Some(column));

@@ -5,9 +5,9 @@
 
 use super::{Nodes, StoreError, may_lose};
 use crate::deploy::{Deployment, Durability};
-use crate::storage::Unlocked;
-use anabranch_core::log::{Catalog, owner};
+use crate::wal::Unlocked;
 use anabranch_core::node::{NodeIndex, Protocol};
+use anabranch_core::wal::{Catalog, owner};
 use std::collections::BTreeSet;
 
 /// The tags of the lines that allow a first start, and that say that a node waits for that.

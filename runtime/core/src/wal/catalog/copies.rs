@@ -28,7 +28,7 @@ fn marker_name(copy: &CopyInfo) -> String {
 
 impl Catalog {
     /// Why `protocol` must not start with rows of `table` that were written under this catalog.
-    pub(in crate::log) fn stranded(&self, table: &str, protocol: &dyn Protocol, role: u16) -> Option<String> {
+    pub(in crate::wal) fn stranded(&self, table: &str, protocol: &dyn Protocol, role: u16) -> Option<String> {
         let mut copies = protocol.copies.iter().filter(|copy| copy.role == role);
         copies.find_map(|copy| self.uncopied(table, copy)).or_else(|| self.moved(table, protocol, role))
     }
@@ -72,7 +72,7 @@ impl Catalog {
     }
 
     /// Whether a table is a copy from another part, or has been copied to the part that keeps it now.
-    pub(in crate::log) fn is_elsewhere(&self, table: &str, protocol: &dyn Protocol, role: u16) -> bool {
+    pub(in crate::wal) fn is_elsewhere(&self, table: &str, protocol: &dyn Protocol, role: u16) -> bool {
         self.has(&format!("{table}_to_{}_log_have", protocol.roles[usize::from(role)]))
             || other_holder(table, protocol, role)
                 .is_some_and(|holder| self.has(&format!("{table}_to_{holder}_log_kept")))

@@ -9,12 +9,12 @@ mod program;
 mod routing;
 
 use crate::deploy::Deployment;
-use crate::storage::{End, Recovered, Wal, WalOptions};
-use crate::storage::{in_use, read_note, summed, write_note};
+use crate::wal::{End, Recovered, Wal, WalOptions};
+use crate::wal::{in_use, read_note, summed, write_note};
 use anabranch_core::disk::Disk;
-use anabranch_core::log::{LogOptions, RebuildError, RecoveredHistory, is_settled};
+use anabranch_core::link::extent::{Extent, PeerIncarnation};
 use anabranch_core::node::{Node, NodePosition, Protocol};
-use anabranch_core::session::extent::{Extent, PeerIncarnation};
+use anabranch_core::wal::{LogOptions, RebuildError, RecoveredHistory, is_settled};
 pub(crate) use checks::*;
 pub use error::StoreError;
 pub use founding::{found, found_new_roles, founders, has_run};

@@ -8,13 +8,13 @@ use super::StoreError;
 use super::founding::check_founded;
 use super::nodes::{AGREED, Nodes};
 use crate::deploy::{Deployment, Durability};
-use crate::storage::{self, Identity};
-use crate::storage::{read_note, unsummed, write_note};
+use crate::wal::{self, Identity};
+use crate::wal::{read_note, unsummed, write_note};
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
-use anabranch_core::log::{Catalog, check_owner, claim, is_new, is_settled};
+use anabranch_core::link::directory::Directory;
+use anabranch_core::link::extent::{Extent, PeerIncarnation};
 use anabranch_core::node::{NodePosition, Protocol};
-use anabranch_core::session::directory::Directory;
-use anabranch_core::session::extent::{Extent, PeerIncarnation};
+use anabranch_core::wal::{Catalog, check_owner, claim, is_new, is_settled};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -84,7 +84,7 @@ pub(crate) fn check_final(
         return Err(StoreError::Unsettled(fencing_coordinator));
     }
     list.map_or(Ok(()), |list| check_origin(disk, list, node, node_dir))?;
-    if is_durable && storage::in_use::is_copy(disk)? {
+    if is_durable && wal::in_use::is_copy(disk)? {
         return Err(StoreError::Copied { node: node.into(), node_dir: node_dir.into() });
     }
     if read_note(disk, DIVERGED)?.is_some() {
@@ -170,12 +170,12 @@ pub(crate) fn copy_mark(node_dir: &Path) -> PathBuf {
 fn check_storage(deployment: &Deployment, node_dir: &Path) -> Result<(), StoreError> {
     match (deployment.storage.is_some(), copy_mark(node_dir).exists()) {
         (false, true) => Err(StoreError::Copy(node_dir.to_owned())),
-        (true, false) if !is_new(&mut storage::open_disk(node_dir)?)? => {
+        (true, false) if !is_new(&mut wal::open_disk(node_dir)?)? => {
             Err(StoreError::Original(node_dir.to_owned()))
         }
         (true, false) => File::create(copy_mark(node_dir))
             .and_then(|mark| mark.sync_all())
-            .and_then(|()| storage::sync_directories(&copy_mark(node_dir)))
+            .and_then(|()| wal::sync_directories(&copy_mark(node_dir)))
             .map_err(|error| StoreError::Data(deployment.data_dir.clone(), error)),
         _ => Ok(()),
     }
@@ -198,7 +198,7 @@ fn signpost<T: Default>(
     let Some(logs) = &deployment.storage else { return Ok(T::default()) };
     let name = format!("{}.{ADDRESS}", deployment.node_name(position));
     let copy = deployment.data_dir.join(format!("{name}-{}", std::process::id()));
-    let disk = storage::open_in_log(logs, &format!("{}/{name}", deployment.name), &copy);
+    let disk = wal::open_in_log(logs, &format!("{}/{name}", deployment.name), &copy);
     let done = disk.and_then(|mut disk| work(&mut disk));
     // The local copy is never read again.
     let _ = fs::remove_dir_all(copy);
@@ -276,7 +276,7 @@ pub(crate) fn check_present(
     }
     let (node_dir, node) = (deployment.node_dir(position), deployment.node_name(position));
     let is_empty = |node_dir: &Path| match fs::read_dir(node_dir) {
-        Ok(mut files) => files.all(|file| file.is_ok_and(|file| file.file_name() == storage::LOCK)),
+        Ok(mut files) => files.all(|file| file.is_ok_and(|file| file.file_name() == wal::LOCK)),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     let is_listed = || Nodes::of(&deployment.data_dir).is_ok_and(|begun| begun.has(&node));
@@ -311,7 +311,7 @@ pub(crate) fn open_node_dir(
     check_present(protocol, deployment, position, false)?;
     let check_founded = || check_founded(protocol, deployment, deployment.layout().index(position));
     // A new directory would obstruct a restore, so look before opening. A dangling link has an error of its own.
-    let is_unused = match is_new(&mut storage::Unlocked(node_dir.clone())) {
+    let is_unused = match is_new(&mut wal::Unlocked(node_dir.clone())) {
         Ok(is_new) => is_new && !node_dir.join(SUPERSEDED).exists(),
         Err(error) => error.kind == DiskErrorKind::NotFound && !node_dir.is_symlink(),
     };
@@ -319,8 +319,8 @@ pub(crate) fn open_node_dir(
         check_founded()?;
     }
     let mut disk = match &deployment.storage {
-        None => storage::open_disk(&node_dir)?,
-        Some(logs) => storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &node_dir)?,
+        None => wal::open_disk(&node_dir)?,
+        Some(logs) => wal::open_in_log(logs, &format!("{}/{node}", deployment.name), &node_dir)?,
     };
     let identity = identity(protocol, deployment, position);
     check_owner(&mut disk, &identity).map_err(|error| match deployment.storage {
@@ -361,9 +361,7 @@ pub(crate) fn open_node_dir(
             claim(&mut disk, &identity, incarnation.saturating_sub(1), false)?;
             Ok((disk, incarnation))
         }
-        None if !forgets && storage::in_use::is_copy(&mut disk)? => {
-            Err(StoreError::Copied { node, node_dir })
-        }
+        None if !forgets && wal::in_use::is_copy(&mut disk)? => Err(StoreError::Copied { node, node_dir }),
         None => Ok((disk, 0)),
     }
 }

@@ -299,7 +299,7 @@ pub fn push_end(ends: &mut Vec<(u64, u64)>, upto: u64, record: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::frame::{self, Header, Kind};
+    use crate::link::frame::{self, Header, Kind};
 
     fn point(node: u32, incarnation: u64, record: u64) -> Point {
         Point { node, incarnation, record }

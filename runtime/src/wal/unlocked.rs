@@ -2,7 +2,7 @@
 
 use super::fault;
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
-use anabranch_core::log::{self, Identity, OpenError, Recovered};
+use anabranch_core::wal::{self, Identity, OpenError, Recovered};
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -12,7 +12,7 @@ pub(crate) struct Unlocked(pub PathBuf);
 impl Unlocked {
     /// Reads the WAL. A snapshot may remove files meanwhile, so this takes several attempts.
     pub fn recover(&mut self, identity: &Identity) -> Result<Recovered, OpenError> {
-        (0..4).fold(log::read(self, identity), |read, _| read.or_else(|_| log::read(self, identity)))
+        (0..4).fold(wal::read(self, identity), |read, _| read.or_else(|_| wal::read(self, identity)))
     }
 
     fn refuse<T>(&self, op: &'static str) -> Result<T, DiskError> {

@@ -111,7 +111,7 @@ macro_rules! clone_container {
         impl<$($param: Clone),*> Clone for $name<$($param),*> {
             #[inline(never)]
             fn clone(&self) -> Self {
-                $name { $($rows: $crate::store::clone_rows(&self.$rows),)* $($field: self.$field.clone(),)* }
+                $name { $($rows: $crate::tables::clone_rows(&self.$rows),)* $($field: self.$field.clone(),)* }
             }
         }
     };
