@@ -3,64 +3,64 @@
 //! A subcommand's options are in `args.rs` beside its code. They are modules of this one, because `--help` also lists
 //! the subcommands whose code is not built into a program.
 
-#[path = "bench/args.rs"]
+#[path = "scaling/bench/args.rs"]
 mod bench;
-#[path = "call/args.rs"]
+#[path = "operating/call/args.rs"]
 mod call;
-#[path = "certify/args.rs"]
+#[path = "operating/certify/args.rs"]
 mod certify;
-#[path = "check/args.rs"]
+#[path = "writing/check/args.rs"]
 mod check;
-#[path = "deploy/args.rs"]
+#[path = "operating/deploy/args.rs"]
 mod deploy;
-#[path = "explain/args.rs"]
+#[path = "scaling/explain/args.rs"]
 mod explain;
-#[path = "fmt/args.rs"]
+#[path = "writing/fmt/args.rs"]
 mod fmt;
-#[path = "gateway/args.rs"]
+#[path = "operating/gateway/args.rs"]
 mod gateway;
-#[path = "graph/args.rs"]
+#[path = "writing/graph/args.rs"]
 mod graph;
 #[path = "http_flags/args.rs"]
 mod http_flags;
-#[path = "init/args.rs"]
+#[path = "operating/init/args.rs"]
 mod init;
-#[path = "inspect/args.rs"]
+#[path = "operating/inspect/args.rs"]
 mod inspect;
 #[cfg(feature = "protocols")]
-#[path = "kv/args.rs"]
+#[path = "services/kv/args.rs"]
 mod kv;
 #[cfg(feature = "protocols")]
-#[path = "log/args.rs"]
+#[path = "services/log/args.rs"]
 mod log;
-#[path = "member/args.rs"]
+#[path = "operating/member/args.rs"]
 mod member;
-#[path = "migrate/args.rs"]
+#[path = "operating/migrate/args.rs"]
 mod migrate;
-#[path = "new/args.rs"]
+#[path = "writing/new/args.rs"]
 mod new;
-#[path = "node/args.rs"]
+#[path = "operating/node/args.rs"]
 mod node;
 #[cfg(feature = "protocols")]
-#[path = "read_atomic/args.rs"]
+#[path = "services/read_atomic/args.rs"]
 mod read_atomic;
-#[path = "replace/args.rs"]
+#[path = "operating/replace/args.rs"]
 mod replace;
-#[path = "replay/args.rs"]
+#[path = "testing/replay/args.rs"]
 mod replay;
-#[path = "rescale/args.rs"]
+#[path = "operating/rescale/args.rs"]
 mod rescale;
-#[path = "rewrite/args.rs"]
+#[path = "scaling/rewrite/args.rs"]
 mod rewrite;
-#[path = "scale/args.rs"]
+#[path = "scaling/scale/args.rs"]
 mod scale;
-#[path = "status/args.rs"]
+#[path = "operating/status/args.rs"]
 mod status;
-#[path = "trace/args.rs"]
+#[path = "operating/trace/args.rs"]
 mod trace;
-#[path = "verify/args.rs"]
+#[path = "testing/verify/args.rs"]
 mod verify;
-#[path = "workflows/args.rs"]
+#[path = "services/workflows/args.rs"]
 mod workflows;
 
 pub use bench::Bench;

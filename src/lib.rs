@@ -27,62 +27,23 @@
 // `--help` also lists the subcommands that are not built in, whose options nothing reads.
 #[cfg_attr(not(all(feature = "protocols", feature = "tls")), allow(dead_code, unused_imports))]
 mod args;
-#[cfg(feature = "bench")]
-mod bench;
-mod call;
-#[cfg(feature = "tls")]
-mod certify;
-#[cfg(feature = "verify")]
-mod check;
-mod deploy;
 mod deployment;
 mod exit;
-#[cfg(feature = "rewrite")]
-mod explain;
-#[cfg(feature = "verify")]
-mod fmt;
-#[cfg(feature = "gateway")]
-mod gateway;
 #[cfg(feature = "verify")]
 mod generated;
-#[cfg(feature = "verify")]
-mod graph;
 #[cfg(feature = "gateway")]
 mod http_flags;
-mod init;
-mod inspect;
-#[cfg(feature = "protocols")]
-mod kv;
 #[cfg(feature = "verify")]
 #[doc(hidden)]
 pub mod library;
-#[cfg(feature = "protocols")]
-mod log;
-mod member;
-mod migrate;
-mod new;
-mod node;
-#[cfg(feature = "protocols")]
-mod read_atomic;
-mod replace;
-#[cfg(feature = "verify")]
-mod replay;
-mod rescale;
-#[cfg(feature = "rewrite")]
-mod rewrite;
-#[cfg(feature = "rewrite")]
-mod scale;
+mod operating;
+mod scaling;
+mod services;
 #[cfg(feature = "verify")]
 mod source;
-mod status;
 mod table;
-mod target;
-mod trace;
-#[cfg(feature = "verify")]
-mod verify;
-mod workflows;
-#[cfg(any(feature = "bench", feature = "rewrite"))]
-mod workload;
+mod testing;
+mod writing;
 
 use anabranch::core::node::Protocol;
 use args::{Arguments, Command};
@@ -155,51 +116,51 @@ fn exit_on_broken_pipe() {
 
 fn dispatch(command: &Command, protocols: &Protocols) -> Result {
     match command {
-        Command::New(args) => new::run(args),
+        Command::New(args) => writing::new::run(args),
         #[cfg(feature = "verify")]
-        Command::Check(args) => source::on_large_stack(|| check::run(args)),
+        Command::Check(args) => source::on_large_stack(|| writing::check::run(args)),
         #[cfg(feature = "verify")]
-        Command::Fmt(args) => source::on_large_stack(|| fmt::run(args)),
+        Command::Fmt(args) => source::on_large_stack(|| writing::fmt::run(args)),
         #[cfg(feature = "verify")]
-        Command::Graph(args) => source::on_large_stack(|| graph::run(args)),
+        Command::Graph(args) => source::on_large_stack(|| writing::graph::run(args)),
         #[cfg(feature = "rewrite")]
-        Command::Explain(args) => source::on_large_stack(|| explain::run(args)),
+        Command::Explain(args) => source::on_large_stack(|| scaling::explain::run(args)),
         #[cfg(feature = "rewrite")]
-        Command::Rewrite(args) => source::on_large_stack(|| rewrite::run(args)),
+        Command::Rewrite(args) => source::on_large_stack(|| scaling::rewrite::run(args)),
         #[cfg(feature = "verify")]
-        Command::Verify(args) => source::on_large_stack(|| verify::run(args, protocols)),
+        Command::Verify(args) => source::on_large_stack(|| testing::verify::run(args, protocols)),
         #[cfg(feature = "verify")]
-        Command::Replay(args) => source::on_large_stack(|| replay::run(args, protocols)),
+        Command::Replay(args) => source::on_large_stack(|| testing::replay::run(args, protocols)),
         #[cfg(feature = "bench")]
-        Command::Bench(args) => bench::run(args, protocols),
-        Command::Init(args) => init::run(args, protocols),
-        Command::Node(args) => node::run(args, protocols),
-        Command::Deploy(args) => deploy::run(args, protocols),
+        Command::Bench(args) => scaling::bench::run(args, protocols),
+        Command::Init(args) => operating::init::run(args, protocols),
+        Command::Node(args) => operating::node::run(args, protocols),
+        Command::Deploy(args) => operating::deploy::run(args, protocols),
         #[cfg(feature = "tls")]
-        Command::Certify(args) => certify::run(args, protocols),
+        Command::Certify(args) => operating::certify::run(args, protocols),
         #[cfg(not(feature = "tls"))]
         Command::Certify(_) => Err(usage(
             "this program was built without TLS support\n  help: build it with `--features anabranch-cli/tls`, or enable that feature in its Cargo.toml",
         )),
-        Command::Rescale(args) => rescale::run(args, protocols),
-        Command::Replace(args) => replace::run(args, protocols),
-        Command::Member(args) => member::run(args, protocols),
-        Command::Call(args) => call::run(args, protocols),
-        Command::Inspect(args) => inspect::run(args, protocols),
+        Command::Rescale(args) => operating::rescale::run(args, protocols),
+        Command::Replace(args) => operating::replace::run(args, protocols),
+        Command::Member(args) => operating::member::run(args, protocols),
+        Command::Call(args) => operating::call::run(args, protocols),
+        Command::Inspect(args) => operating::inspect::run(args, protocols),
         #[cfg(feature = "protocols")]
-        Command::Log(args) => log::run(args, protocols),
-        Command::Status(args) => status::run(args, protocols),
-        Command::Trace(args) => trace::run(args, protocols),
-        Command::Workflows(args) => workflows::run(args, protocols),
+        Command::Log(args) => services::log::run(args, protocols),
+        Command::Status(args) => operating::status::run(args, protocols),
+        Command::Trace(args) => operating::trace::run(args, protocols),
+        Command::Workflows(args) => services::workflows::run(args, protocols),
         #[cfg(feature = "protocols")]
-        Command::Kv(args) => kv::run(args),
+        Command::Kv(args) => services::kv::run(args),
         #[cfg(feature = "protocols")]
-        Command::ReadAtomic(args) => read_atomic::run(args),
+        Command::ReadAtomic(args) => services::read_atomic::run(args),
         #[cfg(feature = "rewrite")]
-        Command::Scale(args) => source::on_large_stack(|| scale::run(args)),
-        Command::Migrate(args) => migrate::run(args, protocols),
+        Command::Scale(args) => source::on_large_stack(|| scaling::scale::run(args)),
+        Command::Migrate(args) => operating::migrate::run(args, protocols),
         #[cfg(feature = "gateway")]
-        Command::Gateway(args) => gateway::run(args, protocols),
+        Command::Gateway(args) => operating::gateway::run(args, protocols),
         #[cfg(not(feature = "gateway"))]
         Command::Gateway(_) => Err(without_gateway()),
         #[cfg(not(all(feature = "rewrite", feature = "bench")))]

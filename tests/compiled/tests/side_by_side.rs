@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 #[path = "../../../examples/replicated_counter/src/lib.rs"]
 mod counter;
-#[path = "../../../src/template/src/lib.rs.in"]
+#[path = "../../../src/writing/template/src/lib.rs.in"]
 mod template;
 
 mod arithmetic {

@@ -1,0 +1,18 @@
+//! Subcommands that run and operate a deployment.
+
+pub mod call;
+#[cfg(feature = "tls")]
+pub mod certify;
+pub mod deploy;
+#[cfg(feature = "gateway")]
+pub mod gateway;
+pub mod init;
+pub mod inspect;
+pub mod member;
+pub mod migrate;
+pub mod node;
+pub mod platform;
+pub mod replace;
+pub mod rescale;
+pub mod status;
+pub mod trace;

@@ -1,0 +1,111 @@
+//! Warnings about valid deployments that tolerate fewer failures, or apply fewer settings, than the operator may expect.
+
+use crate::args::Target;
+use crate::operating::platform::{Instance, instances};
+use anabranch::core::node::{Protocol, fate_groups, votes};
+use anabranch::deploy::{Deployment, Durability, Installation, Resources};
+use anabranch::replace::{has_disk, replaced_together};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The warnings for a deployment, each with its remedy.
+pub(super) fn of(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    installation: &Installation,
+    target: Option<Target>,
+) -> Vec<String> {
+    let mut present = instances(protocol, deployment);
+    present.retain(|instance| !deployment.is_spare(instance.nodes[0]));
+    let mut warnings = Vec::new();
+    warnings.extend(without_durability(protocol, deployment));
+    // Containers get other addresses.
+    if !matches!(target, Some(Target::Compose | Target::Kubernetes)) {
+        warnings.extend(deployment.unresolved_hosts().iter().map(|host| {
+            format!(
+                "the name `{host}` does not resolve, so its nodes are unreachable until it does\n  \
+                 help: check `addresses` and the name service"
+            )
+        }));
+    }
+    let mut limits = installation.role_resources.values().chain([&installation.resources]);
+    if matches!(target, None | Some(Target::Ssh)) && limits.any(|limits| *limits != Resources::default()) {
+        warnings.push(
+            "the limits under `resources` are not applied\n  help: use `--target systemd`, `compose` or `kubernetes`".into(),
+        );
+    }
+    for role in present.chunk_by(|one, other| one.role == other.role) {
+        warnings.extend(unreplicated_group(protocol, deployment, role));
+        warnings.extend(shared_hosts(protocol, deployment, role, target));
+    }
+    warnings
+}
+
+/// A warning if the protocol has durable state, which the deployment does not store.
+pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
+    let first =
+        protocol.logged.clone().into_iter().next().filter(|_| deployment.durability == Durability::Off)?;
+    Some(format!(
+        "`durability` is off, so `{}` and all other durable state is lost when a node exits\n  \
+         help: remove `durability = \"off\"` from the deployment file",
+        first.name
+    ))
+}
+
+fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[Instance]) -> Option<String> {
+    let (layout, first) = (deployment.layout(), &role[0]);
+    let group = fate_groups(&protocol.role_infos, &layout)
+        .into_iter()
+        .find(|group| first.nodes.contains(&group[0]))?;
+    let is_durable = group
+        .iter()
+        .filter_map(|&node| layout.position(node))
+        .any(|position| has_disk(protocol, deployment, position).is_ok());
+    // Several instances may also be shards, which cannot restore each other.
+    let recovers = |part: u16| protocol.whole(part) == first.role && protocol.role(part).reads_replaced;
+    let is_replicated =
+        role.len() > 1 && (protocol.role(first.role).votes || (0..protocol.roles.len() as u16).any(recovers));
+    let loss = match replaced_together(protocol, deployment, group[0]).len() {
+        1 => "the state of its partition",
+        _ => "the state of all of them",
+    };
+    (is_durable && !is_replicated).then(|| {
+        format!(
+            "{} nodes of {} share fate and have no replica: one lost disk discards {loss}\n  \
+             help: keep their data in the replicated log, with `storage = \"log://FILE\"`",
+            group.len(),
+            first.name
+        )
+    })
+}
+
+fn shared_hosts(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    role: &[Instance],
+    target: Option<Target>,
+) -> Vec<String> {
+    let Some(addresses) = deployment.addresses().filter(|_| protocol.role(role[0].role).votes) else {
+        return Vec::new();
+    };
+    let names_hosts = match target {
+        Some(target) => matches!(target, Target::Ssh | Target::Systemd),
+        None => {
+            addresses.iter().any(|address| address.ip() != addresses[0].ip() || !address.ip().is_loopback())
+        }
+    };
+    let mut hosts: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
+    for instance in role.iter().filter(|_| names_hosts) {
+        for node in &instance.nodes {
+            hosts.entry(addresses[node.0 as usize].ip()).or_default().insert(&instance.name);
+        }
+    }
+    hosts.retain(|_, instances| instances.len() > 1);
+    let warning = |(host, instances)| {
+        format!(
+            "{host} holds nodes of {}: if that host fails, their role loses several votes at once\n  \
+             help: give each instance hosts of its own in `addresses`",
+            Vec::from_iter::<BTreeSet<&str>>(instances).join(" and ")
+        )
+    };
+    hosts.into_iter().map(warning).collect()
+}

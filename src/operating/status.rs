@@ -1,0 +1,580 @@
+//! `anabranch status`: shows all nodes of a deployment on one screen, and explains each problem.
+
+use crate::Protocols;
+use crate::args::{Format, Status};
+use crate::deployment::{file_of, has_program, nodes, running};
+use crate::exit::{Exit, Result, describe, usage};
+use crate::operating::deploy::warnings::without_durability;
+use crate::table::{self, columns};
+use anabranch::client::ConnectError;
+use anabranch::control::{Control, QueryError};
+use anabranch::core::link::directory::Directory;
+use anabranch::core::node::{NodeIndex, Protocol, shard_of, shards};
+use anabranch::deploy::{Deployment, Running, parse_duration};
+use anabranch::metrics::{DISK, NodeStats, PeerStats, REQUESTS, size, time};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{IsTerminal, Write};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// The interval for polling nodes and redrawing the screen.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that has not responded for this long is reported as silent.
+const SILENT: Duration = Duration::from_secs(3);
+/// A node's clock is reported if it differs from this machine's by more than this.
+const SKEW: Duration = Duration::from_secs(60);
+
+type Response = Result<NodeStats>;
+
+/// Runs the subcommand.
+pub fn run(args: &Status, protocols: &Protocols) -> Result {
+    let wait = match &args.wait {
+        None => Some(0),
+        Some(text) => parse_duration(text),
+    };
+    let wait = wait
+        .map(Duration::from_millis)
+        .ok_or_else(|| usage("`--wait` takes a duration\n  help: write it as 30s or 5min"))?;
+    let start = Instant::now();
+    let (protocol, deployment) = loop {
+        let (protocol, deployment) = running(&args.deployment, protocols)?;
+        if deployment.addresses().is_some() {
+            break (protocol, deployment);
+        }
+        // Automatically chosen ports are known only once all nodes are listening.
+        if start.elapsed() >= wait {
+            return Err(ConnectError::NoAddresses.into());
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    };
+    let ((sender, receiver), moved) =
+        (channel(), Arc::new(Mutex::new(deployment.directory().unwrap_or_default())));
+    // Use a thread per node and address, so that a node that hangs does not delay the output for the others.
+    let begin = |node: NodeIndex, at: Option<SocketAddr>| {
+        let (path, sender, moved) = (file_of(&args.deployment), sender.clone(), moved.clone());
+        std::thread::spawn(move || poll(&path, protocol, node, at, &moved, &sender));
+        LastSeen { name: deployment.node_name(node), at, response: None, rate: None }
+    };
+    let mut seen: Vec<LastSeen> =
+        nodes(&deployment, None)?.into_iter().map(|node| begin(node, None)).collect();
+    let directory = || moved.lock().expect("the lock is not poisoned").clone();
+    let began = Instant::now();
+    let mut out = std::io::stdout();
+    loop {
+        let until = Instant::now() + if args.watch { POLL_INTERVAL } else { SILENT };
+        while let Ok((node, at, response)) =
+            receiver.recv_timeout(until.saturating_duration_since(Instant::now()))
+        {
+            // Ignore responses from a node's old address, where a process may still be running.
+            let node: NodeIndex = node;
+            if seen[node.0 as usize].at == at {
+                seen[node.0 as usize].take(response);
+            }
+            let directory = directory();
+            for (node, seen) in
+                (0..).zip(&mut seen).filter(|(node, seen)| seen.at != directory.address(*node))
+            {
+                *seen = begin(NodeIndex(node), directory.address(node));
+            }
+            // Computing a rate needs two responses.
+            if !args.watch && seen.iter().all(|seen| seen.rate.is_some() || seen.failed()) {
+                break;
+            }
+        }
+        let subsets = seen.iter().map(|seen| Running::path_for_subset(&args.deployment, &seen.name));
+        let supervisors = subsets.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
+        let mut down: BTreeMap<_, _> =
+            supervisors.filter(Running::is_live).flat_map(|running| running.down).collect();
+        let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
+        // A supervisor notices and records a node's exit only after a short delay.
+        let supervisor = Running::read(&args.deployment).filter(Running::is_live);
+        let how = supervisor.map(|it| {
+            format!(
+                "its supervisor (process {}) has not reported the cause yet; if the node \
+                joined after the supervisor started, start it yourself",
+                it.launcher_pid
+            )
+        });
+        let program = || {
+            has_program(&args.deployment).then(|| "see its program's log output for the cause".to_string())
+        };
+        if let Some(how) = how.or_else(program) {
+            let gone = |row: &&Row| matches!(row.state, State::Unreachable(_));
+            rows.iter().filter(gone).for_each(|row| _ = down.entry(row.name.clone()).or_insert(how.clone()));
+        }
+        let problems = problems(&rows, &down);
+        let healthy = is_healthy(&rows, &problems);
+        if !healthy && start.elapsed() < wait {
+            continue;
+        }
+        let problems = with_nodes_of_instances(problems, protocol, &deployment);
+        if let Some(warning) = without_durability(protocol, &deployment).filter(|_| !args.watch) {
+            eprintln!("warning: {warning}");
+        }
+        let text = match args.format {
+            Format::Json => rows.iter().map(|row| row.json(&problems)).collect(),
+            Format::Text => screen(protocol.name, &rows, &problems),
+        };
+        // Draw over the previous screen, because clearing it first would flicker.
+        let text = match args.watch && args.format == Format::Text && out.is_terminal() {
+            true => format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n")),
+            false => text,
+        };
+        let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+        if !args.watch || written.is_err() {
+            return Ok(if healthy { Exit::Ok } else { Exit::Violation });
+        }
+    }
+}
+
+/// Polls a node until the receiver of `sender` is dropped, or the node's address is no longer `at` (`None` means the
+/// address in the deployment file). `moved` collects the membership changes that any node has reported.
+fn poll(
+    path: &Path,
+    protocol: &'static dyn Protocol,
+    node: NodeIndex,
+    at: Option<SocketAddr>,
+    moved: &Mutex<Directory>,
+    sender: &Sender<(NodeIndex, Option<SocketAddr>, Response)>,
+) {
+    let moved = || moved.lock().expect("the lock is not poisoned");
+    let mut control: Option<Control> = None;
+    loop {
+        let began = Instant::now();
+        let mut query = || -> Response {
+            let mut connected = match control.take() {
+                Some(control) => control,
+                None => {
+                    // Reload the addresses, because a restarted supervisor may have chosen other ports.
+                    let mut deployment = Deployment::load_running(path, protocol)?;
+                    deployment.follow(&moved());
+                    Control::connect(protocol, &deployment, node)?
+                }
+            };
+            let reported = connected.directory()?;
+            // Merge only changes, not the node's deployment file: a wrong `spare` there would hide running nodes.
+            moved().merge(&reported.changes());
+            let stats = connected.stats()?;
+            control = Some(connected);
+            Ok(stats)
+        };
+        let response = query();
+        let pause = if response.is_ok() { POLL_INTERVAL } else { POLL_INTERVAL / 2 };
+        if sender.send((node, at, response)).is_err() || moved().address(node.0) != at {
+            return;
+        }
+        std::thread::sleep(pause.saturating_sub(began.elapsed()));
+    }
+}
+
+/// The latest response of a node.
+struct LastSeen {
+    name: String,
+    /// The address that is polled, if the node has joined or moved.
+    at: Option<SocketAddr>,
+    response: Option<(Instant, Response)>,
+    /// Requests per second between the last two responses.
+    rate: Option<u64>,
+}
+
+impl LastSeen {
+    fn failed(&self) -> bool {
+        matches!(self.response, Some((_, Err(_))))
+    }
+
+    fn take(&mut self, response: Response) {
+        let now = Instant::now();
+        self.rate = match (&self.response, &response) {
+            (Some((then, Ok(before))), Ok(after)) if before.pid == after.pid => {
+                let requests = after.counters.requests_in.saturating_sub(before.counters.requests_in);
+                Some((requests as f64 / (now - *then).as_secs_f64()).round() as u64)
+            }
+            _ => None,
+        };
+        self.response = Some((now, response));
+    }
+
+    fn row(&self, began: Instant) -> Row {
+        let state = match &self.response {
+            Some((at, Ok(stats))) if at.elapsed() < SILENT => State::Up(Box::new(stats.clone())),
+            Some((_, Err(error))) => match error.downcast_ref::<QueryError>() {
+                Some(QueryError::Connect(ConnectError::Unreachable { node, reason })) => {
+                    State::Unreachable(format!("no connection to {node}: {reason}"))
+                }
+                _ => State::Down(describe(error)),
+            },
+            other => State::Silent(other.as_ref().map_or(began, |(at, _)| *at).elapsed()),
+        };
+        Row { name: self.name.clone(), state, rate: self.rate }
+    }
+}
+
+/// A node's row in the output.
+struct Row {
+    name: String,
+    state: State,
+    rate: Option<u64>,
+}
+
+enum State {
+    Up(Box<NodeStats>),
+    /// The node has not responded for this long.
+    Silent(Duration),
+    /// There is no connection to the node, which may need a start.
+    Unreachable(String),
+    /// The node cannot be queried for another reason.
+    Down(String),
+}
+
+/// Removes the rows of empty member slots, according to the newest membership that any node knows. If all slots of a
+/// role are empty, the deployment cannot work, so those rows are kept and shown as down.
+fn present(mut rows: Vec<Row>, directory: &Directory) -> Vec<Row> {
+    let absent = (0..).zip(&rows).filter(|(slot, _)| directory.is_absent(*slot));
+    let absent: BTreeSet<String> = absent.map(|(_, row)| row.name.clone()).collect();
+    let role = |row: &Row| row.name.split('.').next().unwrap_or_default().to_string();
+    let occupied: BTreeSet<String> =
+        rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
+    for row in rows.iter_mut().filter(|row| !occupied.contains(&role(row))) {
+        row.state = State::Down(
+            "all member slots of its role are empty: add a node with `anabranch member add`".into(),
+        );
+    }
+    rows.retain(|row| !absent.contains(&row.name) || !occupied.contains(&role(row)));
+    rows
+}
+
+/// Problems, as pairs of node name and description.
+type Problems = Vec<(String, String)>;
+
+impl Row {
+    fn stats(&self) -> Option<&NodeStats> {
+        match &self.state {
+            State::Up(stats) => Some(stats),
+            _ => None,
+        }
+    }
+
+    fn ready(&self) -> bool {
+        self.stats().is_some_and(|stats| stats.serves().is_ok())
+    }
+
+    fn word(&self) -> &'static str {
+        match &self.state {
+            State::Up(stats) if !stats.alarms.is_empty() => "ALARM",
+            State::Up(_) if self.ready() => "ready",
+            State::Up(stats) if stats.hangs() => "HANGS",
+            State::Up(_) => "starting",
+            State::Silent(_) => "SILENT",
+            State::Unreachable(_) | State::Down(_) => "DOWN",
+        }
+    }
+
+    fn json(&self, problems: &Problems) -> String {
+        let problems: Vec<&str> =
+            problems.iter().filter(|(node, _)| *node == self.name).map(|(_, text)| text.as_str()).collect();
+        let value = json!({
+            "node": self.name, "state": self.word().to_lowercase(), "requests_per_s": self.rate,
+            "troubles": problems, "stats": self.stats(),
+        });
+        format!("{value}\n")
+    }
+}
+
+/// Lists each problem once: a node that is down is reported for itself, not for every peer that cannot reach it. `down`
+/// has the exit cause of each node that a supervisor is restarting.
+fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
+    let mut problems = Vec::new();
+    let hangs =
+        |row: &Row| row.stats().is_some_and(|stats| stats.health_problems().iter().any(|t| t.with == DISK));
+    for row in rows {
+        let peers = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers);
+        let seen = peers.filter(|peer| peer.node == row.name && (row.stats().is_none() || hangs(row)));
+        let awaited = seen
+            .max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited))
+            .map_or("", PeerStats::outage_consequence);
+        let mut report = |text: String| problems.push((row.name.clone(), text + awaited));
+        match (&row.state, down.get(&row.name)) {
+            // The node may have restarted since, or another program may have its port.
+            (State::Down(error), Some(how)) => {
+                report(format!("{error}; it has not been ready since it last exited: {how}"));
+            }
+            (State::Unreachable(_), Some(how)) => {
+                report(format!("it exited, and is being restarted: {how}"));
+            }
+            (State::Down(error), None) => report(error.clone()),
+            (State::Unreachable(error), None) => {
+                report(format!("{error}; start the node, or check its supervisor's log output"));
+            }
+            // Another program may have the node's port.
+            (State::Silent(_), Some(how)) => {
+                report(format!(
+                    "no response (a disk may hang, or another program may have its port); it has not been ready \
+                     since it last exited: {how}"
+                ));
+            }
+            (State::Silent(since), None) => {
+                let since = time(since.as_millis() as u64);
+                report(format!(
+                    "no response for {since}: its process is suspended or hangs, perhaps on its disk or \
+                     `storage`, or it is partitioned from this machine; if other nodes cannot reach it either, \
+                     kill it"
+                ));
+            }
+            (State::Up(stats), _) => {
+                let known = |with: &str| rows.iter().any(|row| row.name == with && row.stats().is_none());
+                // A node that waits for a hung disk makes other nodes wait too, so report only the disk.
+                let waits = |peer: &&PeerStats| peer.connected && !peer.given_up && rows.iter().any(hangs);
+                let follows = |with: &str| stats.peers.iter().filter(waits).any(|peer| peer.node == with);
+                // Only the node that starts the backpressure knows its cause, so omit the nodes that obey it.
+                let asked = |with: &str| with == REQUESTS && !stats.pressed && !stats.full;
+                let own = stats.health_problems().into_iter();
+                let own = own.filter(|t| !known(&t.with) && !follows(&t.with) && !asked(&t.with));
+                own.for_each(|t| report(t.text));
+                skewed(stats.clock_ms).into_iter().for_each(report);
+            }
+        }
+    }
+    problems
+}
+
+/// Lists the nodes of a scaled instance in the problems that begin with its name, since rules know only instances.
+fn with_nodes_of_instances(
+    mut problems: Problems,
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+) -> Problems {
+    let instances = crate::operating::platform::instances(protocol, deployment);
+    for (node, text) in &mut problems {
+        let Some((first, rest)) = text.split_once(' ') else { continue };
+        let Some(instance) = instances.iter().find(|one| one.name == first && one.nodes.len() > 1) else {
+            continue;
+        };
+        let shards = shards(protocol, &deployment.layout());
+        let shard =
+            deployment.find_node(node).map(|position| shard_of(deployment.layout().index(position), shards));
+        let nodes = instance.nodes.iter().filter(|node| shard == Some(shard_of(**node, shards)));
+        let names = Vec::from_iter(nodes.map(|node| deployment.node_name(*node)));
+        *text = format!("{first} ({}) {rest}", names.join(", "));
+    }
+    problems
+}
+
+/// Whether all nodes are ready and have no problems. Warnings do not count, because they can persist, and a rolling
+/// upgrade waits for this condition.
+fn is_healthy(rows: &[Row], problems: &Problems) -> bool {
+    let warnings = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.warnings);
+    let warns = |text: &String| warnings.clone().any(|raised| raised == text);
+    rows.iter().all(Row::ready) && problems.iter().all(|(_, text)| warns(text))
+}
+
+/// Describes a node's clock skew, if the node reports its clock and the skew exceeds [`SKEW`]. Leases and state
+/// machines that keep sessions depend on clocks.
+fn skewed(clock_ms: u64) -> Option<String> {
+    let (off, how) = match SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(clock_ms)) {
+        Ok(off) => (off, "behind"),
+        Err(ahead) => (ahead.duration(), "ahead of"),
+    };
+    let time = time(off.as_millis() as u64);
+    (clock_ms > 0 && off > SKEW).then(|| {
+        format!(
+            "its clock is {time} {how} this machine's: correct the wrong clock and restart the nodes on that \
+             machine; if you set a clock back under `durability = \"off\"`, first wait for as long as it was \
+             ahead"
+        )
+    })
+}
+
+fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
+    let up: Vec<&NodeStats> = rows.iter().filter_map(Row::stats).collect();
+    let versions: BTreeSet<&str> = up.iter().map(|stats| &*stats.version).collect();
+    let mixed = versions.len() > 1;
+    // During an upgrade, each row shows its own version instead.
+    let version = versions.first().filter(|_| !mixed).map_or(String::new(), |v| format!(", version {v}"));
+    let arbiter = up.iter().find_map(|stats| stats.arbiter.as_ref());
+    let arbiter = arbiter.map_or(String::new(), |node| format!(", fencing coordinator {node}"));
+    let mut out = format!(
+        "{protocol}: {} of {} nodes ready, {} requests/s, {}{version}{arbiter}\n\n",
+        rows.iter().filter(|row| row.ready()).count(),
+        rows.len(),
+        rows.iter().filter_map(|row| row.rate).sum::<u64>(),
+        size(up.iter().map(|stats| stats.rss_bytes).sum()),
+    );
+    let mut lines = vec![table::row([
+        "node",
+        "state",
+        "incarnation",
+        "uptime",
+        "requests/s",
+        "backlog",
+        "not fsynced",
+        "memory",
+    ])];
+    lines[0].extend(mixed.then(|| "version".to_string()));
+    for row in rows {
+        let mut line = vec![row.name.clone(), row.word().to_string()];
+        if let Some(stats) = row.stats() {
+            // The backlog: bytes that peers keep for this node until it acknowledges them.
+            let kept = up.iter().flat_map(|stats| &stats.peers).filter(|peer| peer.node == row.name);
+            line.extend([
+                stats.incarnation.to_string(),
+                time(stats.uptime_ms),
+                row.rate.map_or("?".into(), |rate| rate.to_string()),
+                size(kept.map(|peer| peer.queued_bytes).max().unwrap_or(0)),
+                stats.disk.as_ref().map_or("-".into(), |disk| size(disk.waiting_bytes)),
+                size(stats.rss_bytes),
+            ]);
+            line.extend(mixed.then(|| stats.version.clone()));
+        }
+        lines.push(line);
+    }
+    out += &columns(&lines);
+    if !problems.is_empty() {
+        out += "\n";
+    }
+    // Merge the problems of several nodes that differ only in their duration.
+    let without_duration = |text: &str| match text
+        .split_once(" for ")
+        .and_then(|(what, rest)| Some((what, rest.split_once(": ")?.1)))
+    {
+        Some((what, why)) if what.ends_with("out of reach") => format!("{what}{why}"),
+        _ => text.to_string(),
+    };
+    let mut merged: Vec<(String, &str)> = Vec::new();
+    for (node, text) in problems {
+        match merged.iter_mut().find(|(_, before)| without_duration(before) == without_duration(text)) {
+            Some((nodes, _)) => *nodes += &format!(", {node}"),
+            None => merged.push((node.clone(), text)),
+        }
+    }
+    for (nodes, text) in merged {
+        let each = if nodes.contains(',') && text.starts_with("it") { "each of " } else { "" };
+        out += &format!("{each}{nodes}: {text}\n");
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anabranch::metrics::DiskStats;
+
+    fn up(name: &str, peers: &[(&str, bool, u64)]) -> Row {
+        let peer = |&(node, connected, queued_bytes): &(&str, bool, u64)| PeerStats {
+            node: node.into(),
+            connected,
+            queued_bytes,
+            silent_ms: if connected { 0 } else { 9000 },
+            ..PeerStats::default()
+        };
+        let stats = NodeStats {
+            node: name.into(),
+            version: "0123456789abcdef".into(),
+            incarnation: 2,
+            ready: true,
+            uptime_ms: 150_000,
+            rss_bytes: 5 << 20,
+            peers: peers.iter().map(peer).collect(),
+            disk: Some(DiskStats::default()),
+            ..NodeStats::default()
+        };
+        Row { name: name.into(), state: State::Up(Box::new(stats)), rate: Some(70) }
+    }
+
+    #[test]
+    fn a_removed_node_is_not_reported_as_down() {
+        let gone =
+            Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None };
+        let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
+        assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
+        assert!(problems(&rows, &BTreeMap::new()).is_empty());
+        // The last node of a role is still reported.
+        let rows = present(vec![up("a.0", &[]), up("b.0", &[])], &Directory::without([1]));
+        assert!(!is_healthy(&rows, &problems(&rows, &BTreeMap::new())));
+    }
+
+    #[test]
+    fn clock_skew_and_blocked_responses_are_reported() {
+        let mut one = up("a.0", &[("b.0", false, 0)]);
+        if let State::Up(stats) = &mut one.state {
+            (stats.clock_ms, stats.peers[0].awaited) = (1000, true);
+        }
+        let silent = Row { name: "b.0".into(), state: State::Silent(SILENT), rate: None };
+        let [(_, clock), (_, waits)] = &problems(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
+        assert!(
+            clock.contains("days behind")
+                && waits.ends_with("; responses that depend on its last changes wait for it"),
+            "{clock}; {waits}"
+        );
+    }
+
+    #[test]
+    fn backpressure_is_reported_by_the_node_that_knows_its_cause() {
+        let mut rows =
+            [up("a.0", &[("b.0", true, 0)]), up("b.0", &[("a.0", true, 0), ("b.1", true, 9 << 20)])];
+        let [State::Up(asked), State::Up(asks)] = rows.each_mut().map(|row| &mut row.state) else {
+            panic!("up")
+        };
+        (asked.peers[0].pressed, asks.pressed) = (true, true);
+        let [(node, text)] = &problems(&rows, &BTreeMap::new())[..] else { panic!("one") };
+        assert!(node == "b.0" && text.contains("b.1 is slow"), "{node}: {text}");
+    }
+
+    #[test]
+    fn a_warning_is_shown_and_fails_nothing() {
+        for alarms in [vec![], vec!["no leader".to_string()]] {
+            let mut rows = [up("a.0", &[])];
+            if let State::Up(stats) = &mut rows[0].state {
+                (stats.warnings, stats.alarms) = (vec!["it grows".into()], alarms.clone());
+            }
+            let problems = problems(&rows, &BTreeMap::new());
+            assert!(screen("p", &rows, &problems).contains("a.0: it grows"));
+            assert_eq!(is_healthy(&rows, &problems), alarms.is_empty());
+        }
+    }
+
+    #[test]
+    fn the_screen_names_each_problem_once() {
+        let rows = [
+            up("a.0", &[("b.0", true, 3000), ("b.1", false, 0)]),
+            up("b.0", &[("a.0", true, 0), ("b.1", false, 0)]),
+            Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None },
+        ];
+        let down = BTreeMap::from([("b.1".to_string(), "no space is left".to_string())]);
+        let text = screen("p", &rows, &problems(&rows, &down));
+        let expect = "\
+p: 2 of 3 nodes ready, 140 requests/s, 10 MiB, version 0123456789abcdef
+
+  node  state  incarnation  uptime  requests/s  backlog  not fsynced  memory
+  a.0   ready  2            2 min   70          0 B      0 B          5 MiB
+  b.0   ready  2            2 min   70          2 KiB    0 B          5 MiB
+  b.1   DOWN
+
+b.1: it exited, and is being restarted: no space is left
+";
+        assert_eq!(text, expect);
+
+        let cut = [up("a.0", &[("b.0", false, 0)]), up("a.1", &[("b.0", false, 0)]), up("b.0", &[])];
+        assert!(
+            screen("p", &cut, &problems(&cut, &BTreeMap::new()))
+                .contains("\na.0, a.1: b.0 has been out of reach")
+        );
+
+        // During an upgrade.
+        let mut newer = up("b.0", &[]);
+        if let State::Up(stats) = &mut newer.state {
+            stats.version = "fedcba9876543210".into();
+        }
+        let expect = "\
+p: 2 of 2 nodes ready, 140 requests/s, 10 MiB
+
+  node  state  incarnation  uptime  requests/s  backlog  not fsynced  memory  version
+  a.0   ready  2            2 min   70          0 B      0 B          5 MiB   0123456789abcdef
+  b.0   ready  2            2 min   70          0 B      0 B          5 MiB   fedcba9876543210
+";
+        assert_eq!(screen("p", &[up("a.0", &[]), newer], &Vec::new()), expect);
+    }
+}
