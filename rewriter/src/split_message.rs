@@ -263,7 +263,7 @@ impl Division {
     fn at_sender(&self, p: &Protocol, sender: &Effects<'_>, args: &[Expr]) -> Result<[Expr; 2], Violation> {
         let value = |(e, column): (&Expr, &Column)| match e.tokens.expr() {
             _ if e.var.is_some() || e.tokens == Tokens::name("me") => Some(e.tokens.stream().clone()),
-            Some(literal @ syn::Expr::Lit(_)) => with_type(p, &literal, &column.ty),
+            Some(literal @ syn::Expr::Lit(_)) => with_type(p, literal, &column.ty),
             _ => None,
         };
         // A column whose value cannot be substituted keeps its placeholder.

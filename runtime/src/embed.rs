@@ -178,7 +178,7 @@ impl LocalCluster {
 
     /// The nodes that share fate with `node`, including `node`.
     fn group(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        fate_of(&self.protocol.role_infos, &self.deployment.layout(), node)
+        fate_of(self.protocol.role_infos, &self.deployment.layout(), node)
     }
 
     /// A supervisor that considers all nodes already started.

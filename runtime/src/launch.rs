@@ -214,7 +214,7 @@ impl Cluster {
 
     /// The nodes that share a node's fate, itself included.
     pub fn fate_of(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        fate_of(&self.protocol.role_infos, &self.deployment.layout(), node)
+        fate_of(self.protocol.role_infos, &self.deployment.layout(), node)
     }
 
     /// Restarts a node that has exited, with all nodes that share its fate. Those still running are killed first, and

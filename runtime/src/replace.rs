@@ -105,7 +105,7 @@ pub fn replaced_together(
     let policy = layout.position(node).map(|position| GroupPolicy::of(protocol, &layout, position.role));
     match policy.is_some_and(|policy| policy.is_replaced_alone()) {
         true => vec![node],
-        false => fate_of(&protocol.role_infos, &layout, node),
+        false => fate_of(protocol.role_infos, &layout, node),
     }
 }
 
@@ -139,7 +139,7 @@ pub fn replace(
     has_disk(protocol, deployment, position)?;
     let (positions, _) = durable_members(protocol, deployment, position);
     let is_in_group =
-        fate_of(&protocol.role_infos, &deployment.layout(), deployment.layout().index(position)).len() > 1;
+        fate_of(protocol.role_infos, &deployment.layout(), deployment.layout().index(position)).len() > 1;
     // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &NodePosition| loop {

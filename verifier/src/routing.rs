@@ -39,12 +39,13 @@ pub fn partitions(
     vec![partition_of(by, count)]
 }
 
-/// Describes the roles as a compiled protocol does, for [`anabranch_core::node::fate_groups`].
+/// Describes the roles as far as [`anabranch_core::node::fate_groups`] needs it.
 pub fn role_infos(protocol: &Protocol) -> Vec<RoleInfo> {
     let info = |role: &anabranch_lang::ir::Role| RoleInfo {
         whole: role.part_of.map(|whole| whole.0 as u16),
         partitioned: role.partitioned,
         shares_fate: role.shares_fate,
+        ..RoleInfo::default()
     };
     protocol.roles.iter().map(info).collect()
 }

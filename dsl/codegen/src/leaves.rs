@@ -285,7 +285,7 @@ impl Walk<'_> {
         }
         let declared = expected.clone().map(anabranch_lang::ir::Tokens::new);
         let owned = declared.and_then(|ty| owned_text(self.protocol, e, &ty));
-        let (leaf, tokens) = (e.leaf.0, &whole(&owned.as_ref().unwrap_or(e).tokens.stream()));
+        let (leaf, tokens) = (e.leaf.0, &whole(owned.as_ref().unwrap_or(e).tokens.stream()));
         let lost = quote!(return ::core::option::Option::None;);
         let lazy = items && arith::is_lazy(tokens);
         let parted = |tokens: TokenStream| if self.routes { apart(&tokens, &e.vars) } else { tokens };

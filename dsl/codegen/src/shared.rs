@@ -81,7 +81,7 @@ impl Family {
     /// interchangeably with a type of another name, since only rustc knows those types.
     pub fn shared_in(protocol: &Protocol, plan: &RolePlan) -> Vec<Family> {
         let mut imported = BTreeSet::new();
-        protocol.uses.iter().for_each(|path| idents(&path.stream(), &mut imported));
+        protocol.uses.iter().for_each(|path| idents(path.stream(), &mut imported));
         let all = [(Family::String, "String"), (Family::Vec, "Vec")].into_iter();
         let known = all.filter(|(_, name)| !imported.contains(*name)).map(|(family, _)| family);
         known.filter(|family| !mixes_names(protocol, plan, *family)).collect()

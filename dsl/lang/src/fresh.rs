@@ -30,7 +30,7 @@ impl Names {
         taken.extend(p.params.iter().map(|r| r.name.clone()));
         taken.extend(p.aliases.iter().map(|r| r.name.clone()));
         taken.extend(p.machines.iter().map(|r| r.name.clone()));
-        taken.extend(p.uses.iter().flat_map(|u| imported(&u.0)));
+        taken.extend(p.uses.iter().flat_map(|u| imported(u.stream())));
         let mut used = taken.clone();
         let text: TokenStream = crate::print::print(p).parse().expect("a protocol's text is made of tokens");
         mentioned(text, &mut taken, &mut used);

@@ -240,7 +240,7 @@ fn uses(expr: &Expr, name: &str) -> bool {
 /// in monotone comparisons, and not as a lookup key.
 pub fn is_upward(condition: &Expr, name: &str, lattice: Lattice) -> bool {
     !uses(&Expr { vars: Vec::new(), ..condition.clone() }, name)
-        && condition.tokens.expr().is_some_and(|e| upward(&e, name, lattice))
+        && condition.tokens.expr().is_some_and(|e| upward(e, name, lattice))
 }
 
 fn upward(expr: &syn::Expr, name: &str, lattice: Lattice) -> bool {

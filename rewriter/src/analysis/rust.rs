@@ -144,7 +144,7 @@ fn find<T>(e: &Expr, pick: impl Fn(&syn::Expr) -> Option<T>) -> Vec<T> {
         if e.var.is_none()
             && let Some(parsed) = e.tokens.expr()
         {
-            parts(&parsed, &mut |part| found.extend(pick(part)));
+            parts(parsed, &mut |part| found.extend(pick(part)));
         }
     });
     found

@@ -33,7 +33,7 @@ impl Source<'_> {
     ) -> Option<Expr> {
         // `routing::typed` gives a bare number its suffix.
         let is_right = |e: &syn::Expr| {
-            needs_no_types(&e)
+            needs_no_types(e)
                 || syn::parse2::<syn::LitInt>(e.to_token_stream())
                     .is_ok_and(|n| n.base10_parse::<u64>().is_ok())
         };

@@ -198,7 +198,7 @@ impl Closure<'_> {
             names.insert(format!("__hole{i}"), term);
         }
         match e.tokens.expr() {
-            Some(parsed) => self.rust(&parsed, &names),
+            Some(parsed) => self.rust(parsed, &names),
             None => self.unknown(),
         }
     }
@@ -256,7 +256,7 @@ impl Closure<'_> {
             return;
         }
         let names: Names = e.vars.iter().map(|v| (v.clone(), self.variable(v))).collect();
-        self.conjuncts(&parsed, &names);
+        self.conjuncts(parsed, &names);
     }
 
     /// The values of the columns that were read, with their types.

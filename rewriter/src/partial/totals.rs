@@ -121,7 +121,7 @@ fn operation(rule: &Rule, value: &Expr, variable: &str, is_signed: bool) -> Opti
     let value = value.tokens.expr().filter(|_| is_alone)?;
     [Sum, WrappingSum, SaturatingSum, Max, Min]
         .into_iter()
-        .find(|expected| has_term(&value, *expected, variable, is_signed))
+        .find(|expected| has_term(value, *expected, variable, is_signed))
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

@@ -163,7 +163,7 @@ impl Key {
         for (id, request) in requests {
             let has_key = |i: &usize| match self {
                 Key::Column(name) => request.columns[*i].name == *name,
-                Key::Command { command, .. } => plain(p, &request.columns[*i].ty.stream()) == *command,
+                Key::Command { command, .. } => plain(p, request.columns[*i].ty.stream()) == *command,
             };
             let [column] = Vec::from_iter((1..request.columns.len()).filter(has_key))[..] else {
                 let (name, what) = (&request.name, self.argument());

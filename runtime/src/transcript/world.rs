@@ -592,7 +592,7 @@ impl World {
     /// A node and the nodes that share its fate.
     fn fate(&self, i: usize) -> Vec<usize> {
         let layout = self.deployment.as_ref().expect("there are nodes").layout();
-        let group = fate_of(&self.protocol.role_infos, &layout, NodeIndex(i as u32));
+        let group = fate_of(self.protocol.role_infos, &layout, NodeIndex(i as u32));
         group.iter().map(|node| node.0 as usize).collect()
     }
 

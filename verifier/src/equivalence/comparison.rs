@@ -243,7 +243,7 @@ pub fn of_compiled(
     params: &BTreeMap<String, Value>,
     options: &Options,
 ) -> Result<Checked, SetupError> {
-    if derived.is_sharded() {
+    if derived.is_sharded {
         let rules = [rules_of(base, params)?, rules_of(derived, params)?];
         fits(&rules[0], &rules[1], options)?;
         return shards::compare([base, derived], rules.each_ref(), params, options);

@@ -231,7 +231,7 @@ impl Items {
             self.failures.borrow_mut().insert(name.into(), why.clone());
             return None;
         }
-        let mut imports = protocol.uses.iter().map(|import| &import.stream()).chain(&self.imports);
+        let mut imports = protocol.uses.iter().map(|import| import.stream()).chain(&self.imports);
         self.functions.get(name).filter(|_| !imports.any(is_other))
     }
 

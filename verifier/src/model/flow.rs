@@ -178,7 +178,7 @@ pub(crate) fn ids_are_opaque(p: &Protocol) -> bool {
 /// assumed to hold one. An expression over such a variable is assumed to inspect the value, unless it is the variable
 /// itself, an equality, or the size of a role.
 fn never_inspects(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool) -> bool {
-    let holds = |ty: &Tokens| holds(&ty.0.to_string().replace(' ', ""));
+    let holds = |ty: &Tokens| holds(&ty.stream().to_string().replace(' ', ""));
     // These break symmetry: a lattice orders values, an address `var` starts at instance 0, a state machine has hidden
     // state, and a parameter names a specific value.
     let lattice = |r: &Relation| {

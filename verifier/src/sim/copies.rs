@@ -132,7 +132,7 @@ impl World<'_> {
     /// Adds duplicates to a tick's outgoing messages.
     pub(super) fn copy(&mut self, node: u32, args: &TickArgs, compiled: &dyn Node, out: &mut Outbox) {
         let Some(copies) = &mut self.copies else { return };
-        self.outcome.tracked += TICK;
+        self.outcome.checking_cost += TICK;
         let rng = &mut self.homes[node as usize].rng;
         let derivations = copies.derivations(node, args, compiled, out);
         if derivations.is_empty() {

@@ -114,7 +114,7 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         let mut casts = Casts(Vec::new());
         for e in exprs(rule) {
             if let Some(e) = e.tokens.expr() {
-                casts.visit_expr(&e);
+                casts.visit_expr(e);
             }
         }
         found.extend(casts.0.into_iter().map(|(name, to)| (i, name, to)));
@@ -243,7 +243,7 @@ fn unguarded(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             if args.iter().any(fails)
                 && let Some(parsed) = e.tokens.expr()
             {
-                behind.visit_expr(&parsed);
+                behind.visit_expr(parsed);
             }
             if behind.0.contains(&format!("__hole{i}")) {
                 let text = "this is looked up before the expression around it is evaluated, whatever that asks first";
@@ -387,7 +387,7 @@ fn new_count(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             let tested = match pattern {
                 Pattern::Value(e) => Some(e.place),
                 Pattern::Var(v) => conditions(&rule.body)
-                    .find(|e| matches!(e.tokens.expr(), Some(parsed) if tests_equal(&parsed, &v.name)))
+                    .find(|e| matches!(e.tokens.expr(), Some(parsed) if tests_equal(parsed, &v.name)))
                     .map(|e| e.place),
                 _ => None,
             };

@@ -493,7 +493,7 @@ fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guar
                 seen.extend(a.args.iter().flat_map(vars));
             }
             Literal::If(e) => match e.tokens.expr() {
-                Some(condition) if e.holes.is_empty() => guard.holds(&condition, true, &names),
+                Some(condition) if e.holes.is_empty() => guard.holds(condition, true, &names),
                 _ => assume(&mut guard, literal, &names),
             },
             Literal::Let(pattern, e) => {

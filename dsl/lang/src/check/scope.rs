@@ -18,7 +18,7 @@ pub fn unknown(p: &Protocol) -> Vec<Diagnostic> {
     if p.uses.iter().any(|import| import.stream().to_string().contains('*')) {
         return Vec::new();
     }
-    let mut known: BTreeSet<String> = p.uses.iter().flat_map(|import| imported(&import.stream())).collect();
+    let mut known: BTreeSet<String> = p.uses.iter().flat_map(|import| imported(import.stream())).collect();
     known.extend(PRELUDE.map(String::from));
     known.extend(p.roles.iter().map(|role| role.name.clone()));
     known.extend(p.params.iter().map(|param| param.name.clone()));
@@ -53,8 +53,8 @@ fn from_outside(e: &Expr) -> Vec<syn::Ident> {
     idents(e.tokens.stream(), &mut words);
     let declares = ["use", "fn", "const", "static", "struct"].iter().any(|word| words.contains(*word));
     let Some(parsed) = e.tokens.expr().filter(|_| !declares) else { return Vec::new() };
-    called.visit_expr(&parsed);
-    let mut all = free(&parsed);
+    called.visit_expr(parsed);
+    let mut all = free(parsed);
     all.retain(|name| if name.lenient { called.0.contains(&name.ident) } else { is_constant(&name.ident) });
     all.into_iter().map(|name| name.ident).filter(|name| !e.vars.contains(&name.to_string())).collect()
 }

@@ -82,7 +82,7 @@ impl<'p> Ranges<'p> {
                     locals: Range::Own,
                     error: None,
                 };
-                let range = scope.range(&first);
+                let range = scope.range(first);
                 ranges.columns.extend((0..width).map(|at| ((rel, at, None), range)));
             }
         }

@@ -82,7 +82,7 @@ pub fn has_sessions(p: &Protocol, machine: &Machine) -> bool {
 fn has_another_type(p: &Protocol, rule: &Rule, token: &TokenTree) -> bool {
     let is_req = |ty: &Tokens| {
         let alias = p.aliases.iter().find(|alias| Tokens::name(&alias.name) == *ty);
-        occurs(&alias.map_or(ty, |alias| &alias.ty).stream(), &|tokens, at| is_word(tokens.get(at), "Req"))
+        occurs(alias.map_or(ty, |alias| &alias.ty).stream(), &|tokens, at| is_word(tokens.get(at), "Req"))
     };
     let mut columns = atoms(&rule.body)
         .into_iter()

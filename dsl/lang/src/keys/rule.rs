@@ -245,7 +245,7 @@ impl<'p> Scope<'p> {
         let holes = self.holes(e);
         let Some(parsed) = e.tokens.expr() else { return };
         let mut sides = vec![];
-        equal(&parsed, &mut sides);
+        equal(parsed, &mut sides);
         for (left, right) in sides {
             let (left, right) = (self.rust(left, &e.vars, &holes), self.rust(right, &e.vars, &holes));
             let left = self.out.body.value(left);
@@ -261,7 +261,7 @@ impl<'p> Scope<'p> {
         }
         let holes = self.holes(e);
         match e.tokens.expr() {
-            Some(parsed) => self.rust(&parsed, &e.vars, &holes),
+            Some(parsed) => self.rust(parsed, &e.vars, &holes),
             None => Value { of: vec![self.out.body.term()], determines: vec![] },
         }
     }

@@ -169,7 +169,7 @@ impl super::Printer<'_> {
         out.extend(bracketed("(", columns(&request.reply), ")"));
         if let Some(error) = &request.error {
             out.extend(fixed("else"));
-            out.extend(from_stream(&error.stream()));
+            out.extend(from_stream(error.stream()));
         }
         out.extend(fixed(&format!("at {role}")));
         if let Some(by) = request.by {

@@ -100,7 +100,7 @@ impl<'a> Printer<'a> {
         let ir = self.ir;
         let none: &[String] = &[];
         self.statement(&ir.docs, fixed(&format!("protocol {}", ir.name)), ";");
-        self.section(ir.uses.iter().map(|u| (none, self.use_(&u.stream()))).collect());
+        self.section(ir.uses.iter().map(|u| (none, self.use_(u.stream()))).collect());
         let sharded = ir.is_sharded().then(|| (none, fixed("sharded")));
         self.section(
             sharded.into_iter().chain(ir.roles.iter().map(|r| (&r.docs[..], self.role(r)))).collect(),

@@ -159,7 +159,7 @@ impl Resolver {
             let deployed = |name: &String| {
                 self.names.params.contains(name) || self.protocol.roles.iter().any(|role| role.name == *name)
             };
-            if let Some(free) = crate::expr::free(&default)
+            if let Some(free) = crate::expr::free(default)
                 .into_iter()
                 .find(|free| !free.lenient && deployed(&free.ident.to_string()))
             {
@@ -347,6 +347,6 @@ pub(super) fn foreign(p: &Protocol) -> BTreeSet<String> {
     p.uses
         .iter()
         .filter(|import| addressed(p, import).is_none())
-        .flat_map(|import| crate::names::imported(&import.stream()))
+        .flat_map(|import| crate::names::imported(import.stream()))
         .collect()
 }

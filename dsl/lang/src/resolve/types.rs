@@ -52,7 +52,7 @@ pub fn is_known(name: &str) -> bool {
 
 /// Whether `name` refers to a built-in type, and is not shadowed by a `use`.
 pub fn is_builtin(p: &crate::ir::Protocol, name: &str) -> bool {
-    is_known(name) && !p.uses.iter().any(|u| crate::names::imported(&u.stream()).contains(name))
+    is_known(name) && !p.uses.iter().any(|u| crate::names::imported(u.stream()).contains(name))
 }
 
 /// Integer types.

@@ -169,7 +169,7 @@ impl Config {
             address: None,
             incarnation,
             replaced: false,
-            fate: fate_of(&protocol.role_infos, layout, NodeIndex(me)),
+            fate: fate_of(protocol.role_infos, layout, NodeIndex(me)),
             boot,
             resend,
             early_answers,

@@ -214,7 +214,7 @@ pub fn recoverable_slots(e: &PExpr) -> Vec<Slot> {
                 return binding.clone();
             }
             let parsed = e.expr.tokens.expr();
-            let names = parsed.map(|parsed| recoverable_names(&parsed, &|_, _| false)).unwrap_or_default();
+            let names = parsed.map(|parsed| recoverable_names(parsed, &|_, _| false)).unwrap_or_default();
             let slot = |n: &String| e.expr.vars.iter().position(|v| v == n).map(|i| e.vars[i]);
             names.iter().filter_map(slot).collect()
         }
