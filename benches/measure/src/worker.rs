@@ -38,7 +38,7 @@ pub fn run(protocols: &[&'static dyn Protocol]) -> ExitCode {
     if let [_node, probes @ ..] = &args[..] {
         probe::begin(probes.first().map(String::as_str));
         let shared = |protocol: &&'static dyn Protocol| Arc::new(*protocol) as Arc<dyn Protocol>;
-        let code = anabranch::launch::child(|name| protocols.iter().find(|p| p.name() == name).map(shared));
+        let code = anabranch::launch::child(|name| protocols.iter().find(|p| p.name == name).map(shared));
         if let [_, directory] = probes {
             probe::write(Path::new(directory));
         }

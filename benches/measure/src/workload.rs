@@ -213,7 +213,7 @@ fn prepare_all(
         let has_key = |route: RequestRoute| {
             route(Req { session: 0, number: 0 }, &mut Reader::new(&prepared.args)).is_some()
         };
-        if protocol.is_sharded() && !info.route.is_none_or(has_key) {
+        if protocol.is_sharded && !info.route.is_none_or(has_key) {
             return Err(WorkloadError::NoKey(info.name));
         }
         bytes += prepared.args.len() + size_of::<Prepared>();

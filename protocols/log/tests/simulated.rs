@@ -172,7 +172,7 @@ fn sharded_logs_are_right_under_all_faults() {
     let shard = |log: &str| {
         let mut arguments = Vec::new();
         (log.to_string(), 0u64).encode(&mut arguments);
-        let route = sharded.requests().iter().find(|request| request.name == "trim").unwrap().route.unwrap();
+        let route = sharded.requests.iter().find(|request| request.name == "trim").unwrap().route.unwrap();
         let req = anabranch_core::id::Req { session: 0, number: 0 };
         partition_of(route(req, &mut anabranch_core::wire::Reader::new(&arguments)).unwrap(), 2)
     };
@@ -206,7 +206,7 @@ fn a_store_alone_acknowledges_no_trim() {
     let tester = tester(shipped).unwrap();
     let shape = Shape { clients: 12, requests: 120, faults: Faults::none(), ..Shape::default() };
     let mut plan = tester.plan(&shape, &workload(shipped), 1);
-    let trim = shipped.requests().iter().find(|request| request.name == "trim").expect("a request").tag;
+    let trim = shipped.requests.iter().find(|request| request.name == "trim").expect("a request").tag;
     plan.clients.iter_mut().for_each(|asks| asks.retain(|ask| ask.tag == trim));
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 500_000);
     plan.vary.uneven = false;
@@ -279,7 +279,7 @@ fn under(faults: &[(u64, FaultKind)], protocol: &'static dyn Protocol, seed: u64
 #[test]
 fn a_leader_that_reaches_no_majority_steps_down() {
     let shipped = anabranch_log::log::protocol();
-    let append = shipped.requests().iter().find(|request| request.name == "append").expect("a request").tag;
+    let append = shipped.requests.iter().find(|request| request.name == "append").expect("a request").tag;
     for to in [vec![3, 4], vec![1, 3, 4]] {
         let cut = FaultKind::Partition { from: vec![0], to, both: true, broken: true, for_us: 7_000_000 };
         let outcome = under(&[(0, cut)], shipped, 1);

@@ -151,7 +151,7 @@ fn operands(width: Width, rng: &mut Rng) -> BTreeSet<Value> {
 #[test]
 fn the_verifier_calculates_as_compiled_rules_do() {
     let compiled = numbers::protocol();
-    let rules = anabranch_lang::reparse(compiled.text()).expect("canonical text parses");
+    let rules = anabranch_lang::reparse(compiled.text).expect("canonical text parses");
     let items = Items::of_file("");
     Closed::require_exact(&rules, &items).expect("every operation is built in");
     let source = Closed::with_symbols(&rules, &items, 0);

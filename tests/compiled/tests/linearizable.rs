@@ -100,7 +100,7 @@ fn one_sick_node_does_not_stop_the_others() {
 #[test]
 fn a_leader_whose_proxy_is_stopped_is_replaced() {
     let scaled = anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled::protocol();
-    assert_eq!(scaled.roles()[3], "proxy");
+    assert_eq!(scaled.roles[3], "proxy");
     let stopped = |node| FaultKind::Slow { node, by_us: 8_000_000, for_us: 8_000_000 };
     let longest = [6, 7].map(|proxy| longest_silence(scaled, &[2, 1, 3, 2, 1], stopped(proxy)));
     assert!((1000..2500).contains(&longest[0].max(longest[1])), "{longest:?} ms");
@@ -424,7 +424,7 @@ fn a_replica_drops_a_growing_backlog_that_others_have_executed() {
     use anabranch_verifier::compiled::Compiled;
     use anabranch_verifier::engine::{Engine, Facts, Input};
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
-    let ir = Arc::new(anabranch_lang::parse_str(shipped.text()).protocol.unwrap());
+    let ir = Arc::new(anabranch_lang::parse_str(shipped.text).protocol.unwrap());
     let rel = |name: &str| {
         anabranch_lang::ir::RelId(ir.relations.iter().rposition(|r| r.name == name).unwrap() as u32)
     };

@@ -297,7 +297,7 @@ impl Items {
     /// The bodies of the functions and constants that a protocol imports, and of all that they use transitively.
     pub fn used_by(&self, protocol: &Protocol) -> Vec<TokenStream> {
         let (mut named, mut bodies) = (BTreeSet::new(), BTreeMap::new());
-        protocol.uses.iter().for_each(|import| idents(&import.stream(), &mut named));
+        protocol.uses.iter().for_each(|import| idents(import.stream(), &mut named));
         while let Some((name, written)) =
             self.functions.iter().find(|(name, _)| named.contains(*name) && !bodies.contains_key(name))
         {

@@ -183,7 +183,7 @@ fn only_upwards(rule: &Rule, var: &str, lattice: Lattice) -> bool {
                 Literal::If(e) => {
                     // A variable inside a lookup's key is read exactly. The lookup's result is final.
                     let inside = in_holes(e, var);
-                    let upward = || e.tokens.expr().is_some_and(|e| upward(&e, var, lattice));
+                    let upward = || e.tokens.expr().is_some_and(|e| upward(e, var, lattice));
                     *exact |= inside || mentions(e, var) && !upward();
                 }
                 Literal::NewJoin(_, _) => {}

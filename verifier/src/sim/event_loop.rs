@@ -187,7 +187,7 @@ impl<'a> World<'a> {
             keyed: BTreeMap::new(),
             shards: shards(protocol, &plan.layout),
             busy: 0,
-            fates: fate_groups(&protocol.role_infos, &plan.layout),
+            fates: fate_groups(protocol.role_infos, &plan.layout),
             skips_barrier: false,
             results: None,
             calm: false,

@@ -22,7 +22,7 @@ pub(super) fn disturb_barriers(
     faults: &mut Vec<Fault>,
     rng: &mut Rng,
 ) {
-    let groups = fate_groups(&protocol.role_infos, layout);
+    let groups = fate_groups(protocol.role_infos, layout);
     for index in 0..faults.len() {
         let FaultKind::Crash { node, .. } = faults[index].what else { continue };
         let Some(group) = groups.iter().find(|group| group.contains(&NodeIndex(node))) else { continue };

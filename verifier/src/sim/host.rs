@@ -467,7 +467,7 @@ impl World<'_> {
     /// Wipes the disks of a node and of the nodes that share its fate. They restart empty, as after
     /// `anabranch replace`.
     pub(super) fn replace(&mut self, node: u32, down_us: u64) {
-        let fellows = fate_of(&self.protocol.role_infos, &self.plan.layout, NodeIndex(node));
+        let fellows = fate_of(self.protocol.role_infos, &self.plan.layout, NodeIndex(node));
         for NodeIndex(member) in fellows {
             self.crash(member, false, down_us);
             let (identity, is_reported) = (self.identity(member), !self.plan.runtime.hides_losses);

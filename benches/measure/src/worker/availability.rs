@@ -67,7 +67,7 @@ impl Outages {
             let is_of = |node: &NodePosition| {
                 let whole = infos[usize::from(node.role)].whole.unwrap_or(node.role);
                 node.instance == instance
-                    && protocol.roles[usize::from(whole)] == original.roles()[usize::from(role)]
+                    && protocol.roles[usize::from(whole)] == original.roles[usize::from(role)]
             };
             Vec::from_iter(
                 (0..layout.nodes()).filter_map(|node| layout.position(NodeIndex(node))).filter(is_of),
@@ -75,11 +75,11 @@ impl Outages {
         };
         let is_partial = |node: &NodePosition| {
             let role = usize::from(node.role);
-            layout.roles[role].partitions > 1 && (protocol.is_sharded() || !infos[role].shares_fate)
+            layout.roles[role].partitions > 1 && (protocol.is_sharded || !infos[role].shares_fate)
         };
         // Partitions of different roles may have different keys.
         let share_keys = |one: &NodePosition, other: &NodePosition| {
-            let is_comparable = is_partial(one) && (protocol.is_sharded() || one.role == other.role);
+            let is_comparable = is_partial(one) && (protocol.is_sharded || one.role == other.role);
             !is_comparable || one.partition == other.partition
         };
         let (mut singles, mut pairs) = (Fatal::default(), Fatal::default());

@@ -107,7 +107,7 @@ fn shadows(p: &Protocol, rule: &Rule, types: &Vars) -> Vec<Rule> {
 }
 
 fn is_integer(ty: &Tokens) -> bool {
-    INTEGERS.contains(&&*ty.0.to_string())
+    INTEGERS.contains(&&*ty.stream().to_string())
 }
 
 fn columns<'p>(p: &'p Protocol, rule: &Rule) -> &'p [Column] {
