@@ -1,6 +1,7 @@
 //! The macro's entry point: parses, checks, plans and generates. On errors, it emits them together with a stub.
 
-use super::{Options, module, probes, stub};
+use crate::Options;
+use crate::emit::{module, probes, stub};
 use anabranch_lang::diag::{Diagnostic, Severity};
 use anabranch_lang::ir;
 use proc_macro2::{TokenStream, TokenTree};

@@ -56,6 +56,11 @@ fn the_language_is_layered() {
 }
 
 #[test]
+fn the_generator_is_layered() {
+    assert_layered("dsl/codegen/src", "tokens analysis emit entry");
+}
+
+#[test]
 fn the_verifier_is_layered() {
     assert_layered(
         "verifier/src",
@@ -80,11 +85,13 @@ fn the_reference_interpreter_shares_no_analysis_with_the_compiler() {
 fn every_test_file_is_compiled() {
     for main in files(&root()).into_iter().filter(|file| file.ends_with("tests/main.rs")) {
         let tests = main.parent().unwrap();
-        let declared = code(&main) + &fs::read_to_string(tests.with_file_name("Cargo.toml")).unwrap();
+        let package = tests.ancestors().find(|directory| directory.join("Cargo.toml").exists()).unwrap();
+        let declared = code(&main) + &fs::read_to_string(package.join("Cargo.toml")).unwrap();
         for file in fs::read_dir(tests).unwrap().map(|entry| entry.unwrap().path()) {
             let name = file.file_stem().unwrap().to_str().unwrap();
-            let is_declared =
-                [format!("mod {name};"), format!("name = \"{name}\"")].iter().any(|d| declared.contains(d));
+            let path = file.strip_prefix(package).unwrap().display();
+            let forms = [format!("mod {name};"), format!("name = \"{name}\""), format!("path = \"{path}\"")];
+            let is_declared = forms.iter().any(|form| declared.contains(form));
             assert!(
                 file.extension().is_none_or(|e| e != "rs") || is_declared,
                 "{} is not declared",
