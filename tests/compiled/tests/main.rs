@@ -1,10 +1,10 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
 mod arithmetic;
-mod bite;
 mod calls;
 mod fate;
 mod held;
+mod injected_bugs;
 mod linearizable;
 mod logged;
 mod modules;

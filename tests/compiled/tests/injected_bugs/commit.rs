@@ -8,9 +8,9 @@ pub fn acceptable(payload: &Bytes) -> bool {
 }
 
 anabranch::protocol! {
-    /// Commits, and says so, when a majority has voted yes.
+    /// Commits, and responds, as soon as a majority has voted yes.
     protocol hasty;
-    use crate::bite::commit::acceptable;
+    use crate::injected_bugs::commit::acceptable;
     role coordinator;
     role participant;
     request commit(payload: Bytes) -> (committed: bool) at coordinator;
@@ -56,9 +56,9 @@ anabranch::protocol! {
 }
 
 anabranch::protocol! {
-    /// Forgets whom it owes a decision when the first of them has acknowledged it.
+    /// Stops resending a decision to all participants when the first of them has acknowledged it.
     protocol forgetful;
-    use crate::bite::commit::acceptable;
+    use crate::injected_bugs::commit::acceptable;
     role coordinator;
     role participant;
     request commit(payload: Bytes) -> (committed: bool) at coordinator;

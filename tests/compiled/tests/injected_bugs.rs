@@ -5,6 +5,7 @@ mod commit;
 mod lock;
 mod money;
 mod paxos;
+mod poll;
 mod split;
 mod tally;
 
@@ -50,14 +51,14 @@ impl Case {
         };
         Options { seeds, first: self.first, compare: 0, shape, ..Options::default() }
     }
-    fn passes(&self, seeds: u64) {
+    fn assert_passes(&self, seeds: u64) {
         let workload = Workload::random(self.protocol, self.tester().unwrap().layout);
         let make = || self.tester();
         must_pass(&make, &workload, &self.options(seeds));
     }
     /// Finds the bug, and checks that the saved counterexample reproduces it. The snapshot pins the number of events
     /// that this takes and the size of the shrunk counterexample.
-    fn caught(&self, seeds: u64) {
+    fn assert_caught(&self, seeds: u64) {
         let tester = self.tester().unwrap();
         let workload = Workload::random(self.protocol, tester.layout.clone());
         let make = || self.tester();
@@ -94,7 +95,7 @@ impl Case {
             violation.property,
         );
         insta::with_settings!({
-            snapshot_path => "snapshots/bite",
+            snapshot_path => "snapshots/injected_bugs",
             prepend_module_to_snapshot => false,
             omit_expression => true,
         }, {
@@ -110,10 +111,10 @@ fn atomic() -> CheckMaker {
 /// Checks that all responses are equal.
 fn agreement() -> CheckMaker {
     let check = |end: &RunEnd<'_>| {
-        let mut told: Vec<_> = end.calls.iter().filter_map(|call| end.reply(call)).collect();
-        told.dedup();
-        if told.len() > 1 {
-            Err(format!("clients were told {:?} and {:?}", told[0], told[1]))
+        let mut responses: Vec<_> = end.calls.iter().filter_map(|call| end.reply(call)).collect();
+        responses.dedup();
+        if responses.len() > 1 {
+            Err(format!("clients were told {:?} and {:?}", responses[0], responses[1]))
         } else {
             Ok(())
         }
@@ -124,13 +125,13 @@ fn agreement() -> CheckMaker {
 #[test]
 fn a_coordinator_that_answers_before_all_votes_are_in() {
     let case = Case { checks: vec![atomic()], ..Case::of(commit::hasty::protocol(), &[1, 3]) };
-    case.caught(200);
+    case.assert_caught(200);
 }
 
 #[test]
 fn a_coordinator_that_forgets_too_soon() {
     let case = Case { checks: vec![atomic()], ..Case::of(commit::forgetful::protocol(), &[1, 3]) };
-    case.caught(500);
+    case.assert_caught(500);
 }
 
 #[test]
@@ -138,7 +139,7 @@ fn a_participant_that_votes_before_its_wal_is_durable() {
     let runtime = Runtime { releases_early: true, ..Runtime::default() };
     let shipped = anabranch_protocols::two_pc::two_pc::protocol();
     let case = Case { checks: vec![atomic()], runtime, ..Case::of(shipped, &[1, 3]) };
-    case.caught(500);
+    case.assert_caught(500);
 }
 
 #[test]
@@ -146,23 +147,23 @@ fn a_wal_that_loses_a_durable_record() {
     let runtime = Runtime { loses_a_record: true, ..Runtime::default() };
     let shipped = anabranch_protocols::two_pc::two_pc::protocol();
     let case = Case { checks: vec![atomic()], runtime, ..Case::of(shipped, &[1, 3]) };
-    case.caught(500);
+    case.assert_caught(500);
 }
 
 #[test]
 fn a_duplicate_delivered_twice() {
     let case = Case::of(money::money::protocol(), &[1, 1]);
-    case.passes(60);
+    case.assert_passes(60);
     let runtime = Runtime { takes_twice: true, ..Runtime::default() };
     let case = Case { runtime, faults: Faults::none(), ..case };
-    case.caught(200);
+    case.assert_caught(200);
 }
 
 /// The node sends one copy; the language permits two.
 #[test]
 fn a_receiver_that_counts_duplicate_messages() {
     let faults = Faults::none();
-    Case { faults: faults.clone(), ..Case::of(tally::tally_once::protocol(), &[1, 1]) }.passes(60);
+    Case { faults: faults.clone(), ..Case::of(tally::tally_once::protocol(), &[1, 1]) }.assert_passes(60);
     let case = Case { faults, ..Case::of(tally::tally::protocol(), &[1, 1]) };
     let workload = Workload::random(case.protocol, case.tester().unwrap().layout);
     let report = campaign(&|| case.tester(), &workload, &case.options(60), &|_| {}).unwrap();
@@ -177,14 +178,14 @@ fn a_receiver_that_counts_duplicate_messages() {
 #[test]
 fn a_quorum_of_f() {
     let case = Case { checks: vec![agreement()], ..Case::of(paxos::paxos::protocol(), &[2, 3]) };
-    case.passes(100);
+    case.assert_passes(100);
     let case = Case::of(paxos::paxos_f::protocol(), &[2, 3]);
-    case.caught(200);
+    case.assert_caught(200);
 }
 
 #[test]
 fn an_acceptor_that_forgets_its_promise_and_its_vote() {
-    Case::of(paxos::paxos_amnesia::protocol(), &[2, 3]).caught(2000);
+    Case::of(paxos::paxos_amnesia::protocol(), &[2, 3]).assert_caught(2000);
 }
 
 /// Only the promise is lost. A proposer must collect its promises, and request votes only after one acceptor has
@@ -194,11 +195,11 @@ fn an_acceptor_that_forgets_its_promise_and_its_vote() {
 #[test]
 fn an_acceptor_that_forgets_its_promise_alone() {
     let case = Case { first: 4400, ..Case::of(paxos::paxos_unpromised::protocol(), &[2, 3]) };
-    case.caught(100);
+    case.assert_caught(100);
 }
 
 /// Finds a shortest counterexample for the same bug by model checking, with two requests and one crash.
-/// `cargo test -p anabranch-compiled-tests bite:: -- --ignored --nocapture` takes some seconds, for 763,998 states.
+/// `cargo test -p anabranch-compiled-tests injected_bugs:: -- --ignored --nocapture` takes some seconds, for 763,998 states.
 #[test]
 #[ignore = "a search by hand"]
 fn an_acceptor_that_forgets_its_promise_alone_in_all_orders() {
@@ -218,13 +219,13 @@ fn an_acceptor_that_forgets_its_promise_alone_in_all_orders() {
 #[test]
 fn a_lock_whose_store_ignores_fencing_tokens() {
     let right = Case::of(lock::lock::protocol(), &[1, 3, 1]);
-    right.passes(100);
+    right.assert_passes(100);
     let case = Case::of(lock::lock_unfenced::protocol(), &[1, 3, 1]);
-    case.caught(500);
+    case.assert_caught(500);
 }
 
 /// Checks that both columns of a response are equal, as the two tables of the unsplit node always are.
-fn alike() -> CheckMaker {
+fn equal_columns() -> CheckMaker {
     let check = |end: &RunEnd<'_>| {
         let replies = end.calls.iter().filter_map(|call| Some((call, end.reply(call)?)));
         let mut torn = replies.filter(|(_, reply)| reply.len() == 2 && reply[0] != reply[1]);
@@ -239,29 +240,31 @@ fn alike() -> CheckMaker {
 #[test]
 fn a_split_whose_halves_see_messages_in_different_orders() {
     let mild = Faults::delay().with(Kind::Disk, 0.0).with(Kind::Crash, 1.0);
-    Case { checks: vec![alike()], faults: mild, ..Case::of(split::whole::protocol(), &[2, 1]) }.passes(60);
+    Case { checks: vec![equal_columns()], faults: mild, ..Case::of(split::whole::protocol(), &[2, 1]) }
+        .assert_passes(60);
     let faults = Faults::delay();
-    let case = Case { checks: vec![alike()], faults, ..Case::of(split::halves::protocol(), &[2, 1, 1]) };
-    case.caught(200);
+    let case =
+        Case { checks: vec![equal_columns()], faults, ..Case::of(split::halves::protocol(), &[2, 1, 1]) };
+    case.assert_caught(200);
 }
 
 #[test]
 fn a_collector_that_drops_votes_before_a_forwarded_fact_arrives() {
     let none = Faults::none();
-    Case { faults: none.clone(), ..Case::of(split::keeping::protocol(), &[1, 1, 3]) }.passes(60);
-    let case = Case { faults: none, ..Case::of(split::dropping::protocol(), &[1, 1, 3]) };
-    case.caught(200);
+    Case { faults: none.clone(), ..Case::of(poll::keeping::protocol(), &[1, 1, 3]) }.assert_passes(60);
+    let case = Case { faults: none, ..Case::of(poll::dropping::protocol(), &[1, 1, 3]) };
+    case.assert_caught(200);
 }
 
 #[test]
 fn a_failing_test_prints_the_command_that_replays_it() {
-    let case = Case::of(split::dropping::protocol(), &[1, 1, 3]);
+    let case = Case::of(poll::dropping::protocol(), &[1, 1, 3]);
     let workload = Workload::random(case.protocol, case.tester().unwrap().layout);
     let options = Options { first: 5, ..case.options(3) };
     let run = std::panic::AssertUnwindSafe(|| must_pass(&|| case.tester(), &workload, &options));
     let failed = std::panic::catch_unwind(run);
-    let said = *failed.expect_err("it fails").downcast::<String>().expect("a message");
-    let file = said.split_once("replay it with: cargo anabranch replay ").expect("the command").1;
+    let message = *failed.expect_err("it fails").downcast::<String>().expect("a message");
+    let file = message.split_once("replay it with: cargo anabranch replay ").expect("the command").1;
     let text = std::fs::read_to_string(file).expect("the run is saved");
     assert!(rerun(case.protocol, &[], &text).unwrap().violation.is_some());
     std::fs::remove_file(file).unwrap();
