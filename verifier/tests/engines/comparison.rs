@@ -7,7 +7,7 @@ use anabranch_verifier::equivalence::comparison::{
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::workload::Call;
 
-const PBFT: &str = include_str!("../../testdata/comparison/pbft.rs");
+const PBFT: &str = include_str!("../../../benches/paper/src/pbft.rs");
 const TRIM: &str = include_str!("../../testdata/comparison/trim.anabranch");
 const TRIM_BROKEN: &str = include_str!("../../testdata/comparison/trim_broken.rs");
 const LOCKOUT: &str = include_str!("../../testdata/comparison/lockout.anabranch");
@@ -137,19 +137,42 @@ fn constants_are_crossed_up_to_a_hundred_and_larger_ones_are_named() {
     assert_verdict(&limited(101), Judgement::Matched, "constants not crossed by repeating a request: 101\n");
 }
 
+/// The benchmark's PBFT with cheap MACs. Each replica sends committed requests to itself, so they can arrive out of order.
+fn pbft_with_queue() -> String {
+    let edits = [
+        ("0..1200", "0..1"),
+        (
+            "message result(",
+            "message decided(seq: u64, from: client, req: Req, op: u64) to replica; message result(",
+        ),
+        (
+            "view runnable(",
+            "decided(seq, c, req, op) @ me <~ new committed(seq, c, req, op);
+             table queue(seq: u64, c: client, req: Req, op: u64);
+             queue(seq, c, req, op) <= decided(seq, c, req, op);
+             view runnable(",
+        ),
+        ("done(seq, v), committed(", "done(seq, v), queue("),
+        ("new runnable(seq, c, req, op, v) {", "new runnable(seq, c, req, op, v), let after = seq + 1 {"),
+        ("done(seq + 1, op) <+;", "done(after, op) <+; queue(seq, ..) <-;"),
+    ];
+    edits.iter().fold(PBFT.to_string(), |text, (from, to)| changed(&text, from, to))
+}
+
 #[test]
 #[ignore = "slow; `.ci/campaigns` runs it"]
 fn concurrent_clients_are_compared_in_random_runs() {
+    let pbft = pbft_with_queue();
     // Executes in order of arrival, not by `seq`.
-    let ordered = &PBFT[PBFT.find("table queue").unwrap()..PBFT.rfind("result(req").unwrap()];
+    let ordered = &pbft[pbft.find("table queue").unwrap()..pbft.rfind("result(req").unwrap()];
     let unordered = "event run(choose(req)) <= decided(_, _, req, _);
         on run(req), decided(seq, c, req, op), done(_, v) { done(seq, op) <+;";
-    let wrong = compare(PBFT, &changed(PBFT, ordered, unordered), &budget(QUICK));
+    let wrong = compare(&pbft, &changed(&pbft, ordered, unordered), &budget(QUICK));
     assert_verdict(&wrong, Judgement::Different, "client.1 asks invoke(");
     assert!(matches!(wrong.evidence, Evidence::Sample(_)), "{wrong}");
     // Executes in order, without the message to itself.
-    let right = changed(PBFT, "<= decided(seq, c, req, op)", "<= new committed(seq, c, req, op)");
-    let right = compare(PBFT, &right, &budget(QUICK / 3));
+    let right = changed(&pbft, "<= decided(seq, c, req, op)", "<= new committed(seq, c, req, op)");
+    let right = compare(&pbft, &right, &budget(QUICK / 3));
     assert_verdict(&right, Judgement::Matched, "histories of concurrent clients from random runs");
 }
 
