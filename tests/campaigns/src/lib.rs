@@ -9,5 +9,6 @@
 
 pub mod campaign;
 pub mod mutants;
+pub mod page;
 pub mod pairs;
 pub mod random;

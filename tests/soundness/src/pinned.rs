@@ -4,13 +4,12 @@
 //! That page describes its own format. Line numbers refer to the page.
 
 use crate::{system, with_sizes};
-use anabranch_core::value::Value;
+use anabranch_campaigns::page::{Element, elements, parse_scope};
 use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::plan;
 use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustive};
 use anabranch_verifier::model::{Scope, SetupError};
-use anabranch_verifier::workload::Call;
 use anyhow::{Context, Result, anyhow};
 use std::fmt;
 
@@ -140,24 +139,21 @@ pub fn read(page: &str) -> Result<Vec<Pinned>> {
     let (mut scope, mut sizes) = (Scope::default(), Vec::new());
     let (mut expected, mut plain) = (None, None);
     let mut wrong = false;
-    let mut lines = page.lines().enumerate();
-    while let Some((number, line)) = lines.next() {
-        let fail = |what: &str| anyhow!("line {}: {what}", number + 1);
-        if let Some(heading) = line.strip_prefix("## ").or_else(|| line.strip_prefix("### ")) {
-            title = heading.into();
-        } else if let Some(comment) = line.strip_prefix("<!-- ").and_then(|l| l.strip_suffix(" -->")) {
-            match comment.split_once(": ") {
-                Some(("asks", asks)) => (scope, sizes) = asked(asks).map_err(|e| fail(&e.to_string()))?,
+    for (line, element) in elements(page) {
+        let fail = |what: &str| anyhow!("line {line}: {what}");
+        match element {
+            Element::Heading(heading) => title = heading.into(),
+            Element::Comment(comment) => match comment.split_once(": ") {
+                Some(("asks", asks)) => {
+                    (scope, sizes) = parse_scope(asks).map_err(|e| fail(&e.to_string()))?
+                }
                 Some(("without `once`", comment)) => {
                     plain = Some(parse_expected(comment).ok_or_else(|| fail("no expectation"))?);
                 }
                 _ if comment == "wrong" => wrong = true,
                 _ => expected = Some(parse_expected(comment).ok_or_else(|| fail("no expectation"))?),
-            }
-        } else if let Some(language) = line.strip_prefix("```") {
-            let block: Vec<&str> = lines.by_ref().map(|(_, l)| l).take_while(|l| *l != "```").collect();
-            let text = block.join("\n") + "\n";
-            match language {
+            },
+            Element::Code { language, text } => match language {
                 "rust" if std::mem::take(&mut wrong) => {
                     found.last_mut().ok_or_else(|| fail("a wrong form of nothing"))?.wrong = Some(text);
                 }
@@ -166,7 +162,7 @@ pub fn read(page: &str) -> Result<Vec<Pinned>> {
                     let (expected, open) = expected.take().ok_or_else(|| fail("no expectation"))?;
                     found.push(Pinned {
                         title: title.clone(),
-                        line: number + 1,
+                        line,
                         program: program.clone(),
                         plan: format!("name = \"p\"\n{text}"),
                         expected,
@@ -178,7 +174,7 @@ pub fn read(page: &str) -> Result<Vec<Pinned>> {
                     });
                 }
                 _ => {}
-            }
+            },
         }
     }
     Ok(found)
@@ -196,34 +192,4 @@ fn parse_expected(comment: &str) -> Option<(Expected, bool)> {
         _ => return None,
     };
     Some((expected, open))
-}
-
-/// Parses `go(1, 2), get() | go(3); crashes 1; node 2`: each client's requests, the faults, and the instances of roles.
-fn asked(text: &str) -> Result<(Scope, Vec<(String, u32)>)> {
-    let mut parts = text.split(';');
-    let call = |text: &str| -> Result<Call> {
-        let (request, args) = text.trim().split_once('(').context("a request is written `go(1)`")?;
-        let args = args.trim_end_matches(')').split(',').map(str::trim).filter(|a| !a.is_empty());
-        let args = args.map(|a| a.parse::<i128>().map(Value::Int).map_err(|error| anyhow!("{error}")));
-        Ok(Call { request: request.into(), at: 0, args: args.collect::<Result<_>>()? })
-    };
-    let script =
-        |text: &str| text.split_inclusive(')').map(|c| call(c.trim_start_matches([',', ' ']))).collect();
-    let clients = parts.next().unwrap_or_default().split('|').map(|c| script(c.trim()));
-    let mut scope = Scope { clients: clients.collect::<Result<_>>()?, ..Scope::default() };
-    let mut sizes = Vec::new();
-    for part in parts {
-        let (what, n) = part.trim().split_once(' ').context("a bound is written `crashes 1`")?;
-        let n: u32 = n.parse().map_err(|_| anyhow!("`{n}` is no number"))?;
-        match what {
-            "crashes" => scope.crashes = n,
-            "timers" => scope.timers = n,
-            "repeats" => scope.repeats = n,
-            "hasty" => scope.early_repeats = n,
-            "together" => scope.together = n as usize,
-            "seeds" => scope.seeds = n,
-            role => sizes.push((role.into(), n)),
-        }
-    }
-    Ok((scope, sizes))
 }

@@ -1,7 +1,7 @@
 //! The comparison that `anabranch rewrite` runs must find wrong rewrites and accept correct ones, without being told
 //! which requests to send.
 
-use anabranch_campaigns::pairs::ALL;
+use anabranch_campaigns::pairs;
 use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::partial::force_partial;
 use anabranch_rewriter::{Cut, Outcome, functional, monotone, state_machine};
@@ -114,10 +114,14 @@ fn double_counting_is_found_without_a_hint() {
 #[test]
 fn wrong_rewrites_are_found_without_a_hint() {
     let mut wrong = Vec::new();
-    for made in ALL {
-        let checked = checked(made.base, made.derived);
-        if (checked.judgement() == Judgement::Matched) != made.right {
-            wrong.push(format!("{} ({}): {checked}", made.name, if made.right { "right" } else { "wrong" }));
+    for case in pairs::all() {
+        let checked = checked(&case.base, &case.derived);
+        if (checked.judgement() == Judgement::Matched) != case.correct {
+            wrong.push(format!(
+                "{} ({}): {checked}",
+                case.name,
+                if case.correct { "right" } else { "wrong" }
+            ));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

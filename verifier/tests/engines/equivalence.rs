@@ -1,4 +1,4 @@
-use anabranch_campaigns::pairs::ALL;
+use anabranch_campaigns::pairs;
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::comparison::Evidence;
 use anabranch_verifier::equivalence::sample::{Runs, sampled};
@@ -11,18 +11,18 @@ use anabranch_verifier::workload::Call;
 #[test]
 fn random_runs_are_matched_or_refuted() {
     let (mut refuted, mut wrong) = (0, 0);
-    for made in ALL {
-        let pair = made.pair(true).expect("a pair");
+    for case in pairs::all() {
+        let pair = case.pair(true).expect("a pair");
         let runs = Runs { count: 30, moves: 30, ..Runs::default() };
         let compared = sampled(&pair, runs, Budget { derived: 10_000, base: 10_000 }).expect("runs");
-        wrong += usize::from(!made.right);
+        wrong += usize::from(!case.correct);
         refuted += usize::from(compared.verdict.refuted());
-        assert!(!(made.right && compared.verdict.refuted()), "{}: {compared}", made.name);
+        assert!(!(case.correct && compared.verdict.refuted()), "{}: {compared}", case.name);
         if let Verdict::Counterexample(found) = &compared.verdict {
-            assert!(found.moves.len() <= 8, "{}: not small: {compared}", made.name);
+            assert!(found.moves.len() <= 8, "{}: not small: {compared}", case.name);
         }
-        if made.right {
-            assert!(compared.verdict.matched(), "{}: {compared}", made.name);
+        if case.correct {
+            assert!(compared.verdict.matched(), "{}: {compared}", case.name);
         }
     }
     assert!(refuted + 1 >= wrong, "only {refuted} of {wrong} were found");
