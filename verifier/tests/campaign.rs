@@ -172,7 +172,7 @@ fn executor_and_interpreter_agree() {
 fn injected_bugs_are_detected() {
     let options = Options { programs: 3000, seed: 1, ..Options::default() };
     let results = inject(Fault::ALL, &options);
-    let missed: Vec<Fault> = results.iter().filter(|p| p.noticed.is_none()).map(|p| p.fault).collect();
+    let missed: Vec<Fault> = results.iter().filter(|p| p.detected.is_none()).map(|p| p.fault).collect();
     assert!(missed.is_empty(), "not noticed: {missed:?}");
 }
 

@@ -32,7 +32,8 @@ pub struct Mutant {
 /// Mutates one rule and returns the mutation's name, or `None` if the mutation does not apply.
 type Change = fn(&Protocol, &mut Rule, &mut Rng) -> Option<&'static str>;
 
-const CHANGES: &[Change] = &[swap_head, swap_atom, drop_literal, turn_condition, other_moment, next_number];
+const CHANGES: &[Change] =
+    &[swap_head, swap_atom, drop_literal, negate_condition, swap_now_and_next, increment_number];
 
 /// Injects a random bug into the rule at index `place`. Retries if the checks reject the mutant, and returns `None` if
 /// no mutation applies.
@@ -130,7 +131,7 @@ fn drop_literal(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static
     Some("a part of the body dropped")
 }
 
-fn turn_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
+fn negate_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
     let own = rule.on.map_or(0, |(_, n)| n);
     let mut all: Vec<&mut Literal> = rule.body.iter_mut().skip(own).collect();
     let place = rng.below(all.len().max(1));
@@ -148,7 +149,7 @@ fn turn_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'stat
     }
 }
 
-fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
+fn swap_now_and_next(p: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
     rule.head = match rule.head.clone() {
         Head::Now { rel, args } if p.relation(rel).is_table() => Head::Next { rel, args },
         Head::Next { rel, args } => Head::Now { rel, args },
@@ -157,7 +158,7 @@ fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static s
     Some("another moment")
 }
 
-fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
+fn increment_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
     fn changed(tokens: TokenStream, done: &mut bool) -> TokenStream {
         // A number after a dot is a tuple index, and must not change.
         let mut part = false;
@@ -334,7 +335,7 @@ pub fn justified() -> BTreeMap<String, String> {
 }
 
 fn all_files(directory: &Path, out: &mut Vec<PathBuf>) {
-    let entries = std::fs::read_dir(directory).expect("a folder").map(|e| e.expect("an entry").path());
+    let entries = std::fs::read_dir(directory).expect("a directory").map(|e| e.expect("an entry").path());
     // Skip the protocols that belong to tests.
     let mut entries: Vec<PathBuf> = entries.filter(|path| !path.ends_with("tests")).collect();
     entries.sort();

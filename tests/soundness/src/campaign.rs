@@ -59,9 +59,9 @@ fn apply(program: &Protocol, plan: &Plan) -> Result<Derivation, (Outcome, String
 fn compare(program: &Protocol, derivation: &Derivation, options: &Options) -> (Outcome, String) {
     let items = Items::default();
     for local in derivation.local_steps() {
-        if let Ok(Validation::Different(how)) = validate(&local.before, &local.after, &local.role, &items, 0)
+        if let Ok(Validation::Different(spec)) = validate(&local.before, &local.after, &local.role, &items, 0)
         {
-            return (Outcome::Wrong, format!("{} changes a tick:\n{how}", local.name));
+            return (Outcome::Wrong, format!("{} changes a tick:\n{spec}", local.name));
         }
     }
     let assumptions = || derivation.steps.iter().flat_map(|step| &step.justification.assumptions);

@@ -73,7 +73,7 @@ pub fn program(seed: u64) -> String {
     // The more rules a program has, the more likely one of them prevents a rewrite.
     let density = *rng.pick(&[35, 50, 70, 100]);
     // In some programs everything has a key, as in a store; in others nothing has two.
-    let (is_keyed, care) = (rng.percent(35), *rng.pick(&[70, 90, 100, 100]));
+    let (is_keyed, careful_percent) = (rng.percent(35), *rng.pick(&[70, 90, 100, 100]));
     let chosen = RELATIONS.iter().filter(|(percent, name, _, sorts, _)| match *name {
         "swap" => rng.percent(if is_keyed { 90 } else { 10 }),
         _ if is_keyed => sorts.contains('k') && (rng.percent(*percent) || *percent > 30 && rng.percent(50)),
@@ -81,14 +81,14 @@ pub fn program(seed: u64) -> String {
     });
     let relations =
         chosen.map(|&(_, name, kind, sorts, columns)| Relation { name, kind, sorts, columns }).collect();
-    Generator { rng, relations, care, bound: Vec::new() }.program(seed)
+    Generator { rng, relations, careful_percent, bound: Vec::new() }.program(seed)
 }
 
 struct Generator {
     rng: Rng,
     relations: Vec<Relation>,
     /// The percentage of choices that a careful author would make: an event that has the head's key, a join on that key.
-    care: usize,
+    careful_percent: usize,
     /// The variables of the current rule. Each begins with the letter of its sort.
     bound: Vec<String>,
 }
@@ -192,7 +192,7 @@ impl Generator {
             }
             Kind::Request => self.body_of(Some(head.clone()), head.sorts.len().min(2)),
             _ if is_standing => self.body(false),
-            _ if head.sorts.contains('k') && self.rng.percent(self.care) => {
+            _ if head.sorts.contains('k') && self.rng.percent(self.careful_percent) => {
                 let sources = Vec::from_iter(self.relations.iter().filter(|source| {
                     source.sorts.contains('k')
                         && !STATE.contains(&source.kind)
@@ -257,7 +257,7 @@ impl Generator {
         let mut args = Vec::new();
         for sort in sorts.chars() {
             args.push(match sort {
-                _ if deletes && (sort != 'k' || !self.rng.percent(self.care)) => "_".into(),
+                _ if deletes && (sort != 'k' || !self.rng.percent(self.careful_percent)) => "_".into(),
                 'r' => self.variable('r')?,
                 'k' => self.key(),
                 _ => self.aggregate(if kind == Kind::Message { 10 } else { 50 }),
@@ -292,7 +292,9 @@ impl Generator {
             Some(event) => Some(self.atom(&event, false)),
             None => self.any(&[Kind::Table]).map(|table| self.atom(&table, false)),
         });
-        if literals.first().is_some_and(|first| first.starts_with("pass")) && self.rng.percent(self.care) {
+        if literals.first().is_some_and(|first| first.starts_with("pass"))
+            && self.rng.percent(self.careful_percent)
+        {
             literals.extend(self.variable('v').map(|v| format!("if {v} {} 1", self.of(&[">", "<="]))));
         }
         for _ in 0..self.rng.within(0, more).max(usize::from(more > 0 && self.rng.percent(40))) {
@@ -300,7 +302,7 @@ impl Generator {
             let is_query = literals.first().is_some_and(|first| first.starts_with("all"));
             let (mut state, choice) = (self.any(STATE), self.rng.below(100));
             if state.as_ref().is_some_and(|state| state.sorts.contains('k') == is_query)
-                && self.rng.percent(self.care)
+                && self.rng.percent(self.careful_percent)
             {
                 state =
                     self.any(if is_query { &[Kind::Var, Kind::Lattice, Kind::View] } else { &[Kind::Table] });
@@ -332,10 +334,14 @@ impl Generator {
         for sort in relation.sorts.chars() {
             let earlier = Vec::from_iter(known.iter().filter(|name| name.starts_with(sort)));
             args.push(match sort {
-                _ if !earlier.is_empty() && self.rng.percent(if sort == 'v' { 5 } else { self.care }) => {
+                _ if !earlier.is_empty()
+                    && self.rng.percent(if sort == 'v' { 5 } else { self.careful_percent }) =>
+                {
                     self.rng.pick(&earlier).to_string()
                 }
-                _ if binds_nothing || relation.kind != Kind::Request && !self.rng.percent(self.care) => {
+                _ if binds_nothing
+                    || relation.kind != Kind::Request && !self.rng.percent(self.careful_percent) =>
+                {
                     "_".into()
                 }
                 _ => {

@@ -56,7 +56,7 @@ fn a_stopped_search_does_not_match() {
 /// The original can make any choice that the rewrite makes, under some seed. Few seeds are tried, and their choices are
 /// arbitrary.
 #[test]
-fn a_choice_tells_nothing_apart() {
+fn a_choice_is_no_difference() {
     use anabranch_core::value::Value;
     use anabranch_verifier::model::{Scope, System};
     use anabranch_verifier::workload::Call;
@@ -113,7 +113,7 @@ fn a_missing_retry_is_a_difference() {
 
 /// External calls return late, with several results, and not after a crash. Their results depend on their arguments.
 #[test]
-fn calls_are_answered_alike_and_tell_their_arguments() {
+fn calls_get_equal_responses_and_expose_their_arguments() {
     use anabranch_core::value::Value;
     use anabranch_verifier::model::{Scope, System};
     use anabranch_verifier::workload::Call;
@@ -159,12 +159,12 @@ fn late_responses_are_compared_in_long_runs() {
     // A later response is not a difference.
     let right = compared("n > 9", "n > 14");
     assert!(right.judgement() != Judgement::Different && right.long_runs > 0, "{right}");
-    for (from, to, says) in
+    for (from, to, expected_text) in
         [("r, 7", "r, 8", "always answered:   7"), ("n > 9", "n == 9", "is never answered")]
     {
         let wrong = compared(from, to);
         assert!(
-            matches!(wrong.evidence, Evidence::Sample(_)) && wrong.to_string().contains(says),
+            matches!(wrong.evidence, Evidence::Sample(_)) && wrong.to_string().contains(expected_text),
             "{to}: {wrong}"
         );
     }

@@ -90,10 +90,10 @@ fn counterexamples_become_traces() {
     let found = report.violations.first().expect("a forgetful coordinator is found");
     let trace = world.trace(&found.moves, None);
     assert_eq!(trace.problems(), Vec::<String>::new());
-    let tells =
+    let has_step =
         |what: fn(&anabranch_verifier::trace::What) -> bool| trace.steps.iter().any(|s| what(&s.what));
-    assert!(tells(|w| matches!(w, anabranch_verifier::trace::What::Crash { .. })));
-    assert!(tells(|w| matches!(w, anabranch_verifier::trace::What::Return { .. })));
+    assert!(has_step(|w| matches!(w, anabranch_verifier::trace::What::Crash { .. })));
+    assert!(has_step(|w| matches!(w, anabranch_verifier::trace::What::Return { .. })));
     assert!(world.describe_moves(&found.moves).contains("crashes"));
 }
 
@@ -195,13 +195,13 @@ fn a_waiting_client_retries() {
             heard(n + 1) <+ ask(_), heard(n);
             reply ask(req, n) <~ ask(req), heard(n), if n > 0;
         }";
-    for (repeats, told) in [(0, false), (1, true), (2, true)] {
+    for (repeats, expected) in [(0, false), (1, true), (2, true)] {
         let ask = Call { request: "ask".into(), at: 0, args: vec![] };
         let scope = Scope { clients: vec![vec![ask]], repeats, histories: true, ..Scope::default() };
         let report = run(text, &[1], scope, Options { ends: true, all: true, ..Options::default() });
         assert!(report.stopped.is_none(), "{report}");
         let complete: Vec<bool> = report.complete.iter().map(|h| h.ended() != 0).collect();
-        assert_eq!(complete, [told], "{repeats} repeats: {report}");
+        assert_eq!(complete, [expected], "{repeats} repeats: {report}");
     }
 }
 

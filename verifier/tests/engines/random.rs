@@ -33,7 +33,7 @@ fn rows_do_not_contradict_what_is_claimed() {
     if let Some((seed, wrong)) = report.contradictions.first() {
         panic!("{} wrong; seed {seed}: {wrong}", report.contradictions.len());
     }
-    assert!(report.tried > 500 && report.lasting > 300, "{report:?}");
+    assert!(report.tried > 500 && report.across_ticks > 300, "{report:?}");
 }
 
 #[test]

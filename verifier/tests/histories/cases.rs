@@ -15,7 +15,7 @@ struct Case {
     check: String,
     budget: Budget,
     mentions: Option<String>,
-    argued: bool,
+    has_justification: bool,
     history: History,
 }
 
@@ -38,10 +38,10 @@ fn cases() -> Vec<Case> {
                 check: String::new(),
                 budget: Budget::default(),
                 mentions: None,
-                argued: false,
+                has_justification: false,
                 history: History::default(),
             };
-            let mut drawing = String::new();
+            let mut diagram = String::new();
             for line in lines {
                 if let Some(check) = line.strip_prefix("check: ") {
                     case.check = check.to_owned();
@@ -50,13 +50,13 @@ fn cases() -> Vec<Case> {
                 } else if let Some(text) = line.strip_prefix("mentions: ") {
                     case.mentions = Some(text.to_owned());
                 } else if line.starts_with('#') {
-                    case.argued = true;
+                    case.has_justification = true;
                 } else {
-                    drawing += line;
-                    drawing.push('\n');
+                    diagram += line;
+                    diagram.push('\n');
                 }
             }
-            case.history = lanes::read(&drawing).unwrap_or_else(|e| panic!("{}: {e}", case.name));
+            case.history = lanes::read(&diagram).unwrap_or_else(|e| panic!("{}: {e}", case.name));
             cases.push(case);
         }
     }
@@ -88,12 +88,12 @@ fn judge(case: &Case, injected: Option<InjectedBug>) -> Verdict {
 }
 
 #[test]
-fn verdicts_are_as_argued() {
+fn verdicts_match_the_expected_ones() {
     let cases = cases();
     assert!(cases.len() >= 50, "only {} histories", cases.len());
     let mut wrong = Vec::new();
     for case in &cases {
-        assert!(case.argued, "{} has no argument", case.name);
+        assert!(case.has_justification, "{} has no argument", case.name);
         let verdict = judge(case, None);
         let text = verdict.to_string();
         if verdict.word() != case.verdict {
@@ -123,8 +123,8 @@ fn injected_bugs_change_a_verdict() {
     ];
     for fault in injected {
         let differ = |case: &&Case| judge(case, Some(fault)).word() != case.verdict;
-        let noticed: Vec<&str> = cases.iter().filter(differ).map(|c| c.name.as_str()).collect();
-        assert!(!noticed.is_empty(), "{fault:?} passes all cases");
+        let detected: Vec<&str> = cases.iter().filter(differ).map(|c| c.name.as_str()).collect();
+        assert!(!detected.is_empty(), "{fault:?} passes all cases");
     }
 }
 

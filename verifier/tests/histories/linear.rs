@@ -85,11 +85,11 @@ fn mutate(rng: &mut Rng, history: &History) -> History {
     let kind = h.events[at].kind;
     let swap = at > 0 && h.events[at].process != h.events[at - 1].process;
     match &mut h.events[at].value {
-        Value::Bool(told) if kind == Kind::Ok => *told = !*told,
-        Value::Int(told) if kind == Kind::Ok => *told += [1, -1][rng.below(2) as usize],
-        told @ Value::Option(_) if kind == Kind::Ok => {
+        Value::Bool(response) if kind == Kind::Ok => *response = !*response,
+        Value::Int(response) if kind == Kind::Ok => *response += [1, -1][rng.below(2) as usize],
+        response @ Value::Option(_) if kind == Kind::Ok => {
             let other = Value::Int(rng.below(3).into());
-            *told = Value::Option(rng.chance(80).then(|| Box::new(other)));
+            *response = Value::Option(rng.chance(80).then(|| Box::new(other)));
         }
         _ if kind == Kind::Info => h.events[at].kind = Kind::Fail,
         _ if swap => h.events.swap(at, at - 1),
@@ -117,7 +117,7 @@ fn brute_force(model: Builtin, history: &History) -> bool {
                 return false;
             }
             let Some((after, reply)) = model.apply(&state, &op.f, &op.args) else { return false };
-            op.reply().is_none_or(|told| *told == reply) && place(model, ops, used | 1 << i, after)
+            op.reply().is_none_or(|response| *response == reply) && place(model, ops, used | 1 << i, after)
         })
     }
     let mut ops = history.operations().unwrap();
@@ -200,8 +200,8 @@ fn explanations_hold() {
                 number.insert(old, next);
             }
         }
-        let told: Vec<String> = fewer.operations().unwrap().iter().map(|o| o.to_string()).collect();
-        assert_eq!(linear::check(&model, &fewer).word(), "bad", "{verdict}\nbut not so:\n{told:#?}");
+        let remaining: Vec<String> = fewer.operations().unwrap().iter().map(|o| o.to_string()).collect();
+        assert_eq!(linear::check(&model, &fewer).word(), "bad", "{verdict}\nbut not so:\n{remaining:#?}");
         seen += 1;
     }
     assert!(seen > 100, "only {seen} bad histories");

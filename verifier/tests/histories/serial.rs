@@ -101,8 +101,8 @@ fn brute_force(lists: bool, strict: bool, ops: &[Operation], used: u32, state: &
             return false;
         }
         let mut after = state.clone();
-        let told = run(lists, &mut after, &ops[i].args);
-        ops[i].reply().is_none_or(|reply| *reply == told)
+        let response = run(lists, &mut after, &ops[i].args);
+        ops[i].reply().is_none_or(|reply| *reply == response)
             && brute_force(lists, strict, ops, used | 1 << i, &after)
     })
 }

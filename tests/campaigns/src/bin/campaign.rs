@@ -102,7 +102,7 @@ fn claims(options: &Options) -> ExitCode {
         report.programs,
         report.claims,
         report.tried,
-        report.lasting,
+        report.across_ticks,
         report.contradictions.len()
     );
     if report.contradictions.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -114,7 +114,7 @@ fn faults(options: &Options) -> ExitCode {
     let mut missed = 0;
     for result in inject(Fault::ALL, options) {
         let name = format!("{:?}", result.fault);
-        match result.noticed {
+        match result.detected {
             Some((seed, difference)) => {
                 let difference: String = difference.chars().take(110).collect();
                 println!("{name:26} noticed in plan {:3}, seed {seed}: {difference}", result.injected);

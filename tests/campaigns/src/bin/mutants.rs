@@ -19,7 +19,7 @@ use std::time::Instant;
 const USAGE: &str = "mutants [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--list | --right]";
 
 /// Exits silently when stdout is closed (`mutants | head`), which otherwise makes printing panic.
-fn end_with_the_reader() {
+fn exit_on_broken_pipe() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let text = panic.payload_as_str().unwrap_or_default();
@@ -32,7 +32,7 @@ fn end_with_the_reader() {
 }
 
 fn main() -> ExitCode {
-    end_with_the_reader();
+    exit_on_broken_pipe();
     let (mut from, mut count) = (0u64, 100u64);
     let mut options = Options { budget: USUAL, ..Options::default() };
     let (mut verbose, mut list, mut right) = (false, false, false);
@@ -77,9 +77,9 @@ fn main() -> ExitCode {
     }
     let all = if pairs.is_empty() { Scaled::checked_in() } else { pairs };
     if right {
-        return as_they_are(&all, &options);
+        return compare_unmodified(&all, &options);
     }
-    let argued = justified();
+    let justifications = justified();
     let places = Scaled::order(&all).into_iter().enumerate().skip(from as usize).take(count as usize);
     let (mut found, mut open, mut wrong) = (0, Vec::new(), Vec::new());
     for (number, (scaled, rule)) in places {
@@ -96,7 +96,7 @@ fn main() -> ExitCode {
         let checked = scaled.compare(&mutant.protocol, &options);
         let seconds = began.elapsed().as_secs_f64();
         let different = checked.as_ref().is_ok_and(|c| c.judgement() == Judgement::Different);
-        let text = match (different, argued.contains_key(&mutant.what)) {
+        let text = match (different, justifications.contains_key(&mutant.what)) {
             (true, false) => {
                 found += 1;
                 "found"
@@ -126,7 +126,7 @@ fn main() -> ExitCode {
 }
 
 /// Compares the unmodified protocols with their originals.
-fn as_they_are(all: &[Scaled], options: &Options) -> ExitCode {
+fn compare_unmodified(all: &[Scaled], options: &Options) -> ExitCode {
     let mut wrong = 0;
     for scaled in all {
         let began = Instant::now();

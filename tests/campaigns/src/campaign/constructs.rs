@@ -140,7 +140,7 @@ fn declared(head: &Relation, add: &mut dyn FnMut(&str)) {
         match column.ty.stream().to_string().replace(' ', "").as_str() {
             "String" => add("String"),
             "i64" => add("i64"),
-            "Spot" => add("alias"),
+            "Alias" => add("alias"),
             "(u64,u64)" if column.lattice.is_some() => add("lattice of pairs"),
             _ => {}
         }

@@ -18,7 +18,7 @@ use anabranch_verifier::exec::Exec;
 use faults::Fault;
 use run::{Inputs, Maker, Program, run};
 use shrink::{Failure, shrink};
-use stats::{Stats, Watcher};
+use stats::{Stats, StatsCollector};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -54,7 +54,7 @@ pub struct Report {
     /// Seed and reason for each program that the front end rejected. These are bugs in the program generator.
     pub refused: Vec<(u64, String)>,
     /// Number of programs, by diagnostic code, that were rejected for an error that the generator does not avoid.
-    pub foreseen: BTreeMap<&'static str, usize>,
+    pub expected_errors: BTreeMap<&'static str, usize>,
     /// Ticks.
     pub ticks: usize,
     /// Crashes.
@@ -73,8 +73,8 @@ impl Report {
     fn merge(&mut self, other: Report) {
         self.programs += other.programs;
         self.refused.extend(other.refused);
-        for (code, n) in other.foreseen {
-            *self.foreseen.entry(code).or_default() += n;
+        for (code, n) in other.expected_errors {
+            *self.expected_errors.entry(code).or_default() += n;
         }
         self.ticks += other.ticks;
         self.crashes += other.crashes;
@@ -96,8 +96,8 @@ impl std::fmt::Display for Report {
             self.crashes,
             self.broken,
             self.endless,
-            self.foreseen.values().sum::<usize>(),
-            self.foreseen,
+            self.expected_errors.values().sum::<usize>(),
+            self.expected_errors,
             self.refused.len(),
             self.failures.len()
         )
@@ -146,19 +146,19 @@ fn one(options: &Options, seed: u64, maker: Option<&Maker<'_>>, report: &mut Rep
         Ok(program) => program,
         Err(refused) => {
             match refused.expected_code() {
-                Some(code) => *report.foreseen.entry(code).or_default() += 1,
+                Some(code) => *report.expected_errors.entry(code).or_default() += 1,
                 None => report.refused.push((seed, refused.text)),
             }
             return;
         }
     };
     let protocol = program.protocol.clone();
-    let mut watcher = Watcher::new(&protocol);
+    let mut collector = StatsCollector::new(&protocol);
     let inputs = Inputs::Random(Rng::part(seed, 2), options.steps);
     let other = maker.map(|maker| maker as &dyn Fn(&Program) -> Box<dyn Engine>);
     let ran = caught(|| {
         run(&program, inputs, other, &mut |interp, outcome, resting| {
-            watcher.tick(interp.counts(), outcome, resting)
+            collector.tick(interp.counts(), outcome, resting)
         })
     });
     let ran = ran.unwrap_or_else(|panic| {
@@ -170,7 +170,7 @@ fn one(options: &Options, seed: u64, maker: Option<&Maker<'_>>, report: &mut Rep
     report.crashes += ran.crashes;
     report.broken += ran.broken;
     report.endless += usize::from(ran.endless);
-    report.stats.merge(&watcher.stats);
+    report.stats.merge(&collector.stats);
     if let (Some(difference), Some(maker)) = (ran.difference, maker) {
         let failure = Failure { source, script: ran.script, difference };
         report.failures.push((seed, shrink(failure, maker, options.shrink)));
@@ -185,21 +185,21 @@ pub struct InjectionResult {
     /// Number of plans into which the bug was injected before it was detected.
     pub injected: usize,
     /// The seed of the program that exposed the bug, and the difference.
-    pub noticed: Option<(u64, String)>,
+    pub detected: Option<(u64, String)>,
 }
 
 /// Injects `faults` into the plans of successive random programs, until each has caused a difference from the
 /// interpreter or `options.programs` programs have been tried.
 pub fn inject(faults: &[Fault], options: &Options) -> Vec<InjectionResult> {
-    let fresh = |fault: &Fault| InjectionResult { fault: *fault, injected: 0, noticed: None };
+    let fresh = |fault: &Fault| InjectionResult { fault: *fault, injected: 0, detected: None };
     let mut all: Vec<InjectionResult> = faults.iter().map(fresh).collect();
     for seed in (0..options.programs as u64).map(|i| options.seed.wrapping_add(i)) {
-        if all.iter().all(|result| result.noticed.is_some()) {
+        if all.iter().all(|result| result.detected.is_some()) {
             break;
         }
         let Ok(program) = Program::new(&random::program(seed).to_string()) else { continue };
         let right = lower(&program.protocol, RoleId(0));
-        for result in all.iter_mut().filter(|result| result.noticed.is_none()) {
+        for result in all.iter_mut().filter(|result| result.detected.is_none()) {
             let mut plan = right.clone();
             if !result.fault.inject(&mut plan, &mut Rng::part(seed, 3)) {
                 continue;
@@ -212,7 +212,7 @@ pub fn inject(faults: &[Fault], options: &Options) -> Vec<InjectionResult> {
             };
             let inputs = Inputs::Random(Rng::part(seed, 2), options.steps);
             let ran = run(&program, inputs, Some(&faulty), &mut |_, _, _| {});
-            result.noticed = ran.difference.map(|difference| (seed, difference));
+            result.detected = ran.difference.map(|difference| (seed, difference));
         }
     }
     all

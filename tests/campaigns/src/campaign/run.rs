@@ -93,7 +93,7 @@ impl Program {
 
 /// The results of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Ran {
+pub struct RunResult {
     /// The inputs.
     pub script: Script,
     /// Ticks.
@@ -127,8 +127,8 @@ pub fn run(
     mut inputs: Inputs<'_>,
     maker: Option<&dyn Fn(&Program) -> Box<dyn Engine>>,
     watch: &mut Watch<'_>,
-) -> Ran {
-    let mut ran = Ran::default();
+) -> RunResult {
+    let mut ran = RunResult::default();
     let mut reference = program.interp();
     reference.count(true);
     if let Some(rows) = program.bound {

@@ -158,7 +158,7 @@ fn value(rng: &mut Rng, ty: &str, req: usize) -> Value {
         "(u64,u64)" => Value::tuple([small(rng), small(rng)]),
         "String" => Value::str(["a", "bc", ""][rng.below(3)]),
         "i64" => Value::Int(rng.below(3) as i128 - 1),
-        "Spot" => Value::tuple([small(rng), Value::Addr(0, rng.below(2) as u32)]),
+        "Alias" => Value::tuple([small(rng), Value::Addr(0, rng.below(2) as u32)]),
         "node" => Value::Addr(0, rng.below(2) as u32),
         "peer" => Value::Addr(1, rng.below(3) as u32),
         "Id" => Value::Id(Id { route: 0, node: 9, serial: rng.below(2) as u64 }),

@@ -1,6 +1,6 @@
 //! Shrinks a failing program: removes rules, literals, declarations and inputs as long as it still fails.
 
-use super::run::{Inputs, Maker, Program, Ran, run};
+use super::run::{Inputs, Maker, Program, RunResult, run};
 use super::script::Script;
 use crate::random::Source;
 
@@ -28,7 +28,7 @@ fn kind(difference: &str) -> bool {
 
 fn fails(source: &Source, script: &Script, maker: &Maker<'_>, panics: bool) -> Option<Failure> {
     let program = Program::new(&source.to_string()).ok()?;
-    let ran: Ran = anabranch_verifier::engine::caught(|| {
+    let ran: RunResult = anabranch_verifier::engine::caught(|| {
         run(&program, Inputs::Script(script), Some(maker), &mut |_, _, _| {})
     })
     .ok()?;

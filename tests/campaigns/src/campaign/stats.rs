@@ -44,26 +44,26 @@ impl fmt::Display for Stats {
 }
 
 /// Watches the ticks of one program.
-pub struct Watcher<'a> {
+pub struct StatsCollector<'a> {
     protocol: &'a Protocol,
     constructs: Vec<BTreeSet<String>>,
     /// For each state relation, the constructs of the rules that can remove its rows.
-    takers: BTreeMap<RelId, BTreeSet<String>>,
+    removing_constructs: BTreeMap<RelId, BTreeSet<String>>,
     last: Facts,
     /// The counts so far.
     pub stats: Stats,
 }
 
-impl<'a> Watcher<'a> {
+impl<'a> StatsCollector<'a> {
     /// Creates a watcher for `protocol`.
-    pub fn new(protocol: &'a Protocol) -> Watcher<'a> {
+    pub fn new(protocol: &'a Protocol) -> StatsCollector<'a> {
         let constructs: Vec<BTreeSet<String>> =
             protocol.rules.iter().map(|r| constructs::of_rule(protocol, r)).collect();
         let mut stats = Stats::default();
         for name in constructs.iter().flatten().collect::<BTreeSet<_>>() {
             stats.0.entry(name.clone()).or_default().programs += 1;
         }
-        let mut takers: BTreeMap<RelId, BTreeSet<String>> = BTreeMap::new();
+        let mut removing_constructs: BTreeMap<RelId, BTreeSet<String>> = BTreeMap::new();
         for (rule, names) in protocol.rules.iter().zip(&constructs) {
             let rel = match &rule.head {
                 Head::Now { rel, .. } if protocol.relation(*rel).kind == RelationKind::View => *rel,
@@ -71,9 +71,9 @@ impl<'a> Watcher<'a> {
                 Head::Next { rel, .. } if protocol.relation(*rel).key.is_some() => *rel,
                 _ => continue,
             };
-            takers.entry(rel).or_default().extend(names.iter().cloned());
+            removing_constructs.entry(rel).or_default().extend(names.iter().cloned());
         }
-        Watcher { protocol, constructs, takers, last: Facts::new(), stats }
+        StatsCollector { protocol, constructs, removing_constructs, last: Facts::new(), stats }
     }
 
     /// Records a tick, given the row count of each rule, the tick's facts, and the state that remains after it.
@@ -84,7 +84,7 @@ impl<'a> Watcher<'a> {
             }
         }
         let none = BTreeSet::new();
-        for (rel, names) in &self.takers {
+        for (rel, names) in &self.removing_constructs {
             // Views lose rows at any point between two fixpoints, tables after a tick.
             let view = self.protocol.relation(*rel).kind == RelationKind::View;
             let (from, to) = if view { (&self.last, &outcome.facts) } else { (&outcome.facts, resting) };

@@ -22,7 +22,7 @@ pub struct Report {
     /// Pairs of distinct rows that agreed on a dependency's determinant, and so could have contradicted it.
     pub tried: usize,
     /// The pairs in `tried` whose rows came from different ticks.
-    pub lasting: usize,
+    pub across_ticks: usize,
     /// Seed, program, and the two rows.
     pub contradictions: Vec<(u64, String)>,
 }
@@ -104,7 +104,7 @@ impl Seen<'_> {
             let first = self.rows.entry((rel, i, part(claim.from)));
             let (other, before, tick) = first.or_insert_with(|| (row.clone(), fixed.clone(), self.tick));
             report.tried += usize::from(other != row);
-            report.lasting += usize::from(other != row && *tick != self.tick);
+            report.across_ticks += usize::from(other != row && *tick != self.tick);
             if *before != fixed && self.wrong.is_none() {
                 let name = &self.protocol.relation(rel).name;
                 self.wrong =

@@ -15,22 +15,22 @@ use std::collections::BTreeMap;
 
 /// A random program.
 pub fn program(seed: u64) -> Source {
-    let mut gen_ = Gen {
+    let mut generator = Generator {
         rng: Rng::part(seed, 1),
         rels: Vec::new(),
         edges: Vec::new(),
         source: Source::default(),
         sees_ghosts: false,
     };
-    gen_.declare();
-    gen_.rules();
-    scale(&mut gen_.source, &mut Rng::part(seed, 9));
-    keyed(&mut gen_.source, &mut Rng::part(seed, 10));
-    once(&mut gen_.source, &mut Rng::part(seed, 11));
-    calls(&mut gen_.source, &mut Rng::part(seed, 12));
-    gone(&mut gen_.source, &mut Rng::part(seed, 13));
-    modules(&mut gen_.source, &mut Rng::part(seed, 14));
-    gen_.source
+    generator.declare();
+    generator.rules();
+    scale(&mut generator.source, &mut Rng::part(seed, 9));
+    keyed(&mut generator.source, &mut Rng::part(seed, 10));
+    once(&mut generator.source, &mut Rng::part(seed, 11));
+    calls(&mut generator.source, &mut Rng::part(seed, 12));
+    gone(&mut generator.source, &mut Rng::part(seed, 13));
+    modules(&mut generator.source, &mut Rng::part(seed, 14));
+    generator.source
 }
 
 /// Adds rules, each a head and a body.
@@ -122,21 +122,21 @@ fn scale(source: &mut Source, rng: &mut Rng) {
         if !(routed || line.ends_with("to node") && node) {
             continue;
         }
-        let mut ways = Vec::new();
+        let mut routings = Vec::new();
         if line.contains("c0") {
-            ways.extend(["routed by c0", "routed by Some(c0.clone())"]);
+            routings.extend(["routed by c0", "routed by Some(c0.clone())"]);
         }
         if line.contains("c1") {
-            ways.extend(["routed by c1", "routed by (c0.clone(), c1.clone())"]);
+            routings.extend(["routed by c1", "routed by (c0.clone(), c1.clone())"]);
         }
         if line.contains("c0: u64") {
-            ways.extend(["routed to c0", "routed by c0 % 2"]);
+            routings.extend(["routed to c0", "routed by c0 % 2"]);
         }
-        ways.push(if request { "routed by req" } else { "routed to all" });
-        let way = rng.pick(&ways);
+        routings.push(if request { "routed by req" } else { "routed to all" });
+        let routing = rng.pick(&routings);
         *line = match line.strip_suffix(", resend") {
-            Some(before) => format!("{before} {way}, resend"),
-            None => format!("{line} {way}"),
+            Some(before) => format!("{before} {routing}, resend"),
+            None => format!("{line} {routing}"),
         };
     }
     let partitioned = |yes: bool| if yes { ", partitioned" } else { "" };
@@ -149,7 +149,7 @@ fn scale(source: &mut Source, rng: &mut Rng) {
     }
 }
 
-pub(super) struct Gen {
+pub(super) struct Generator {
     pub rng: Rng,
     pub rels: Vec<Rel>,
     /// Dependency edges: (relation read, head relation, whether the read is strict).
@@ -159,7 +159,7 @@ pub(super) struct Gen {
     pub sees_ghosts: bool,
 }
 
-impl Gen {
+impl Generator {
     fn add(&mut self, rel: Rel) -> usize {
         self.rels.push(rel);
         self.rels.len() - 1
@@ -179,7 +179,7 @@ impl Gen {
             82..87 => T::Addr,
             87..93 => T::Str,
             93..97 => T::Int,
-            _ => T::Spot,
+            _ => T::Alias,
         }
     }
 
@@ -190,7 +190,7 @@ impl Gen {
         self.add(Rel::new("start", Kind::Start, vec![T::Num]));
         self.source.outside.push("param limit: u64 = 2".into());
         self.source.outside.push("param wait: Duration = 20ms".into());
-        self.source.outside.push("type Spot = (u64, node)".into());
+        self.source.outside.push("type Alias = (u64, node)".into());
         if self.rng.percent(30) {
             self.source.outside.push("require node.len() >= 1 && limit > 0".into());
         }
@@ -215,7 +215,7 @@ impl Gen {
         if self.rng.percent(20) {
             let mut rel = Rel::new("tell", Kind::Request, self.columns(0, 2));
             self.source.outside.push(format!("request tell({}) -> () at node", rel.list()));
-            rel.cols.insert(0, T::Told);
+            rel.cols.insert(0, T::TellReq);
             self.add(rel);
         }
         for i in 0..self.rng.within(2, 4) {
@@ -494,7 +494,7 @@ impl Gen {
             }
         }
         if self.rng.percent(35) {
-            self.attempt(Gen::closure);
+            self.attempt(Generator::closure);
         }
         self.sees_ghosts = true;
         for head in (0..self.rels.len()).filter(|i| self.rels[*i].ghost).collect::<Vec<_>>() {
@@ -514,12 +514,12 @@ impl Gen {
         self.invariant();
         for _ in 0..self.rng.within(3, 9) {
             match self.rng.below(100) {
-                0..22 => self.attempt(Gen::delete_rule),
-                22..50 => self.attempt(Gen::next_rule),
-                50..62 => self.attempt(Gen::send_rule),
-                62..70 => self.attempt(Gen::answer_rule),
-                70..78 => self.attempt(Gen::feed_rule),
-                78..90 => self.attempt(Gen::block),
+                0..22 => self.attempt(Generator::delete_rule),
+                22..50 => self.attempt(Generator::next_rule),
+                50..62 => self.attempt(Generator::send_rule),
+                62..70 => self.attempt(Generator::reply_rule),
+                70..78 => self.attempt(Generator::feed_rule),
+                78..90 => self.attempt(Generator::block),
                 _ => self.attempt(|g| {
                     let heads = g.of(&[Kind::Table, Kind::View, Kind::Event, Kind::Var]);
                     let head = *g.rng.pick(&heads);
@@ -532,7 +532,7 @@ impl Gen {
     }
 
     /// Tries up to eight times to add a rule. A failed attempt is rolled back.
-    fn attempt(&mut self, make: impl Fn(&mut Gen) -> bool) -> bool {
+    fn attempt(&mut self, make: impl Fn(&mut Generator) -> bool) -> bool {
         for _ in 0..8 {
             let (edges, rules) = (self.edges.len(), self.source.rules.len());
             if make(self) && self.stratified() {

@@ -21,11 +21,11 @@ pub fn program(seed: u64) -> String {
         )
     });
     for request in 0..rng.within(2, 3) {
-        let way: Vec<usize> = (0..rng.within(2, 4)).map(|_| rng.below(ROLES.len())).collect();
+        let route: Vec<usize> = (0..rng.within(2, 4)).map(|_| rng.below(ROLES.len())).collect();
         // The hop that responds. The request takes any remaining hops after the response.
-        let answers = if rng.percent(70) { way.len() - 1 } else { rng.below(way.len()) };
-        let _ = writeln!(text, "request q{request}() -> (n: u64) at {};", ROLES[way[0]]);
-        for (hop, &role) in way.iter().enumerate() {
+        let answers = if rng.percent(70) { route.len() - 1 } else { rng.below(route.len()) };
+        let _ = writeln!(text, "request q{request}() -> (n: u64) at {};", ROLES[route[0]]);
+        for (hop, &role) in route.iter().enumerate() {
             let (block, name) = (&mut blocks[role], format!("{request}_{hop}"));
             let mut comes = match hop {
                 0 => format!("q{request}(req), let x = 1u64"),
@@ -50,7 +50,7 @@ pub fn program(seed: u64) -> String {
             if hop == answers {
                 let _ = writeln!(block, "reply q{request}(req, y) <~;");
             }
-            if let Some(&next) = way.get(hop + 1) {
+            if let Some(&next) = route.get(hop + 1) {
                 let (message, next) = (format!("m{request}_{}", hop + 1), ROLES[next]);
                 let _ = writeln!(text, "message {message}(req: Req, x: u64) to {next};");
                 let _ = writeln!(block, "{message}(req, y) @ {next}.at(0) <~;");

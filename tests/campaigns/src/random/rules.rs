@@ -1,6 +1,6 @@
 //! Generates random rules.
 
-use super::program::Gen;
+use super::program::Generator;
 use super::source::{Block, Rule};
 use super::types::{Kind, Rel, T};
 
@@ -14,7 +14,7 @@ pub(super) struct Scope {
     /// Whether the body has an event, which allows generated values and look-ups in events.
     pub event: bool,
     /// May use `unique()`, `random()`, `now_ms()`.
-    pub draws: bool,
+    pub nondeterministic: bool,
     next: usize,
 }
 
@@ -35,7 +35,7 @@ impl Scope {
     }
 }
 
-impl Gen {
+impl Generator {
     /// A constant of a type.
     pub fn constant(&mut self, ty: &T) -> Option<String> {
         Some(match ty {
@@ -71,7 +71,7 @@ impl Gen {
                 1 => format!("(_, {})", self.inner(scope)),
                 _ => format!("({}, {})", self.inner(scope), self.inner(scope)),
             },
-            0..60 if bind && *ty == T::Spot => {
+            0..60 if bind && *ty == T::Alias => {
                 let at = if self.rng.percent(40) { "_".into() } else { scope.fresh(&T::Addr) };
                 format!("({}, {at})", self.inner(scope))
             }
@@ -159,7 +159,7 @@ impl Gen {
     /// Adds the event that drives a rule.
     fn drive(&mut self, scope: &mut Scope) {
         scope.event = true;
-        scope.draws = true;
+        scope.nondeterministic = true;
         let state = self.state();
         match self.rng.below(100) {
             0..18 => {
@@ -336,7 +336,7 @@ impl Gen {
     pub fn expr(&mut self, ty: &T, scope: &mut Scope, depth: usize) -> String {
         let known = scope.of(ty);
         // Generating a new id from a binding that contains an id could repeat forever within one tick.
-        let given = matches!(ty, T::Req | T::Told | T::Bytes | T::List | T::Id);
+        let given = matches!(ty, T::Req | T::TellReq | T::Bytes | T::List | T::Id);
         if !known.is_empty() && (given || depth == 0 || self.rng.percent(55)) {
             return self.rng.pick(&known).clone();
         }
@@ -354,9 +354,9 @@ impl Gen {
                     let numbers = scope.of(&T::Int);
                     format!("{}.max(0) as u64", self.rng.pick(&numbers))
                 }
-                15 if !scope.of(&T::Spot).is_empty() => {
-                    let spots = scope.of(&T::Spot);
-                    format!("{}.0", self.rng.pick(&spots))
+                15 if !scope.of(&T::Alias).is_empty() => {
+                    let aliases = scope.of(&T::Alias);
+                    format!("{}.0", self.rng.pick(&aliases))
                 }
                 0 => format!("({} + 1) % 3", self.expr(&T::Num, scope, depth)),
                 1 => format!(
@@ -399,7 +399,7 @@ impl Gen {
                     Some(found) => format!("{found}.unwrap_or({})", self.rng.below(3)),
                     None => "0".into(),
                 },
-                11 if scope.draws => self.rng.pick(&["random() % 3", "now_ms() % 3"]).to_string(),
+                11 if scope.nondeterministic => self.rng.pick(&["random() % 3", "now_ms() % 3"]).to_string(),
                 12 => self.rng.pick(&["node.len()", "peer.majority()", "limit"]).to_string(),
                 _ => self.constant(ty).expect("numbers have constants"),
             },
@@ -446,7 +446,7 @@ impl Gen {
                 }
                 _ => self.constant(ty).expect("numbers have constants"),
             },
-            T::Spot => {
+            T::Alias => {
                 format!("({}, {})", self.expr(&T::Num, scope, depth), self.expr(&T::Addr, scope, depth))
             }
             T::Opt => match self.rng.below(4) {
@@ -462,9 +462,9 @@ impl Gen {
                 format!("({}, {})", self.expr(&T::Num, scope, depth), self.expr(&T::Num, scope, depth))
             }
             T::Addr => match self.rng.below(5) {
-                4 if !scope.of(&T::Spot).is_empty() => {
-                    let spots = scope.of(&T::Spot);
-                    format!("{}.1", self.rng.pick(&spots))
+                4 if !scope.of(&T::Alias).is_empty() => {
+                    let aliases = scope.of(&T::Alias);
+                    format!("{}.1", self.rng.pick(&aliases))
                 }
                 0 => format!("node.at({})", self.rng.below(2)),
                 1 => format!("node.of({})", self.operand(scope)),
@@ -476,7 +476,7 @@ impl Gen {
                 _ => format!("peer.of({})", self.operand(scope)),
             },
             T::Id => "unique()".into(),
-            T::Req | T::Told | T::Bytes | T::List => unreachable!("only from the body"),
+            T::Req | T::TellReq | T::Bytes | T::List => unreachable!("only from the body"),
         }
     }
 
@@ -493,8 +493,8 @@ impl Gen {
     /// Whether a head column of type `ty` can be filled. Values of some types can only come from the body.
     fn fills(&self, ty: &T, scope: &Scope) -> bool {
         match ty {
-            T::Id => scope.draws || !scope.of(ty).is_empty(),
-            T::Req | T::Told | T::Bytes | T::List => !scope.of(ty).is_empty(),
+            T::Id => scope.nondeterministic || !scope.of(ty).is_empty(),
+            T::Req | T::TellReq | T::Bytes | T::List => !scope.of(ty).is_empty(),
             _ => true,
         }
     }
@@ -503,11 +503,12 @@ impl Gen {
     /// that uses them reads lattice columns exactly. All reads of a rule with `unique()` count as strict, because new
     /// ids that derive new ids would never reach a fixpoint.
     fn reads(&mut self, head: usize, scope: &Scope, text: &str, prefix: &[String]) {
-        let draws = |s: &str| s.contains("unique()") || s.contains("random()");
+        let nondeterministic = |s: &str| s.contains("unique()") || s.contains("random()");
         let texts = || [text].into_iter().chain(scope.body.iter().chain(prefix).map(String::as_str));
-        let (draws, mints) = (texts().any(draws), texts().any(|s| s.contains("unique()")));
+        let (nondeterministic, mints) =
+            (texts().any(nondeterministic), texts().any(|s| s.contains("unique()")));
         for (read, strict) in &scope.reads {
-            let strict = *strict || mints || draws && self.rels[*read].lattice.is_some();
+            let strict = *strict || mints || nondeterministic && self.rels[*read].lattice.is_some();
             self.edges.push((*read, head, strict));
         }
     }
@@ -543,7 +544,7 @@ impl Gen {
         let careful = self.rng.percent(88);
         for ty in &rel.cols[key..] {
             if careful && *ty == T::Num && op == "<+" && self.rng.percent(60) {
-                let e = self.expr(ty, &mut Scope { draws: false, ..scope.clone() }, 0);
+                let e = self.expr(ty, &mut Scope { nondeterministic: false, ..scope.clone() }, 0);
                 // In an aggregated head, look-ups and generated values cannot be mixed: a generated value belongs to
                 // the group.
                 if args.iter().any(|a| a.contains('[')) && args.iter().any(|a| a.contains("()")) {
@@ -588,7 +589,7 @@ impl Gen {
         let groups = scope.vars.clone();
         for _ in 0..self.rng.below(3).min(groups.len()) {
             let (name, ty) = self.rng.pick(&groups).clone();
-            if !matches!(ty, T::Bytes | T::Req | T::Told) {
+            if !matches!(ty, T::Bytes | T::Req | T::TellReq) {
                 cols.push(ty);
                 args.push(name);
             }
@@ -783,11 +784,11 @@ impl Gen {
     }
 
     /// `reply ask(req, ..) <~ body`.
-    pub fn answer_rule(&mut self) -> bool {
+    pub fn reply_rule(&mut self) -> bool {
         let mut scope = self.body(true);
-        let told = scope.of(&T::Told);
-        if !told.is_empty() {
-            let req = self.rng.pick(&told).clone();
+        let tell_reqs = scope.of(&T::TellReq);
+        if !tell_reqs.is_empty() {
+            let req = self.rng.pick(&tell_reqs).clone();
             let head = match self.rng.below(4) {
                 0 => format!("redirect tell({req}, {}) <~", self.expr(&T::Addr, &mut scope, 1)),
                 _ => format!("reply tell({req}) <~"),
@@ -829,8 +830,8 @@ impl Gen {
     /// `on body { … }`.
     pub fn block(&mut self) -> bool {
         let mut prefix = self.body(true);
-        let drawn = self.rng.percent(35);
-        if drawn {
+        let generates_value = self.rng.percent(35);
+        if generates_value {
             let ty = self.rng.pick(&[T::Id, T::Num]).clone();
             let e = if ty == T::Id { "unique()" } else { "random() % 3" };
             let x = prefix.fresh(&ty);

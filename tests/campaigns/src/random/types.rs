@@ -22,11 +22,11 @@ pub enum T {
     /// `i64`
     Int,
     /// An alias that names a role: `(u64, node)`
-    Spot,
+    Alias,
     /// `Req` of a request `ask`
     Req,
     /// `Req` of a request `tell`
-    Told,
+    TellReq,
     /// `Bytes`
     Bytes,
     /// `Vec<u64>`
@@ -46,8 +46,8 @@ impl T {
             T::Id => "Id",
             T::Str => "String",
             T::Int => "i64",
-            T::Spot => "Spot",
-            T::Req | T::Told => "Req",
+            T::Alias => "Alias",
+            T::Req | T::TellReq => "Req",
             T::Bytes => "Bytes",
             T::List => "Vec<u64>",
         }

@@ -22,7 +22,7 @@ use anyhow::{Context, anyhow};
 
 /// A rewrite of the role `node`.
 #[derive(Clone, Copy, Debug)]
-pub enum How {
+pub enum RewriteSpec {
     /// A decoupling: its name, and the heads that move.
     Split(&'static str, &'static [&'static str]),
     /// Co-hashing by a key.
@@ -37,17 +37,17 @@ pub enum How {
 #[derive(Clone, Copy, Debug)]
 pub enum Forced {
     /// The verifier finds the difference within this scope.
-    Differs(Small),
+    Differs(SmallScope),
     /// The verifier finds no difference, for the given reason: the item is conservative here, or the model cannot show
     /// it.
-    Same(Small, &'static str),
+    Same(SmallScope, &'static str),
     /// There is no result to run, for the given reason.
     Unbuilt(&'static str),
 }
 
 /// A small scope.
 #[derive(Clone, Copy, Debug)]
-pub struct Small {
+pub struct SmallScope {
     /// Each client's requests, with their arguments.
     pub clients: &'static [&'static [(&'static str, u64)]],
     /// Crashes.
@@ -65,7 +65,7 @@ pub struct Entry {
     /// roles' rules.
     pub rules: &'static str,
     /// The rewrite.
-    pub how: How,
+    pub spec: RewriteSpec,
     /// Where the refusal points.
     pub at: &'static str,
     /// The expected result of forcing the rewrite.
@@ -119,18 +119,18 @@ pub fn all() -> Vec<Entry> {
 }
 
 /// A scope without faults.
-pub(crate) const fn asks(clients: &'static [&'static [(&'static str, u64)]]) -> Small {
-    Small { clients, crashes: 0, timers: 0 }
+pub(crate) const fn asks(clients: &'static [&'static [(&'static str, u64)]]) -> SmallScope {
+    SmallScope { clients, crashes: 0, timers: 0 }
 }
 
-impl Small {
+impl SmallScope {
     /// The same with crashes.
-    pub(crate) const fn crashes(self, crashes: u32) -> Small {
-        Small { crashes, ..self }
+    pub(crate) const fn crashes(self, crashes: u32) -> SmallScope {
+        SmallScope { crashes, ..self }
     }
     /// The same with timer rows that fire early.
-    pub(crate) const fn timers(self, timers: u32) -> Small {
-        Small { timers, ..self }
+    pub(crate) const fn timers(self, timers: u32) -> SmallScope {
+        SmallScope { timers, ..self }
     }
 }
 
@@ -159,23 +159,23 @@ impl Entry {
 
     /// Applies the rewrite; if `forced`, without checking its precondition.
     pub fn rewrite(&self, p: &Protocol, forced: bool) -> Result<Protocol, Box<Refusal>> {
-        match self.how {
-            How::Split(name, heads) => {
+        match self.spec {
+            RewriteSpec::Split(name, heads) => {
                 let found = Decoupling::named(name).expect("a decoupling");
                 let cut = Cut::new("node", "part", heads);
                 found.apply(p, &if forced { cut.forced() } else { cut }).map(|r| r.protocol)
             }
-            How::Cohash(key) if forced => force_by(p, role(p), key),
-            How::Cohash(key) => cohash_by(p, role(p), key).map(|r| r.protocol),
-            How::Routed(relation, column) => {
+            RewriteSpec::Cohash(key) if forced => force_by(p, role(p), key),
+            RewriteSpec::Cohash(key) => cohash_by(p, role(p), key).map(|r| r.protocol),
+            RewriteSpec::Routed(relation, column) => {
                 let given = routed(p, relation, column);
                 if forced {
                     return Ok(force(p, role(p), &given));
                 }
                 cohash(p, role(p), &given).map(|r| r.protocol)
             }
-            How::Partial(key) if forced => force_partial(p, role(p), key, "order"),
-            How::Partial(key) => partial(p, role(p), key, "order").map(|r| r.protocol),
+            RewriteSpec::Partial(key) if forced => force_partial(p, role(p), key, "order"),
+            RewriteSpec::Partial(key) => partial(p, role(p), key, "order").map(|r| r.protocol),
         }
     }
 
@@ -222,7 +222,7 @@ impl Entry {
         }
     }
 
-    fn compare(&self, p: &Protocol, small: Small) -> anyhow::Result<Compared> {
+    fn compare(&self, p: &Protocol, small: SmallScope) -> anyhow::Result<Compared> {
         let derived = self.rewrite(p, true).map_err(|r| anyhow!("cannot be forced: {}", r.diagnostic))?;
         let (base, parts) = (system((p, &ones(p)))?, system((&derived, &ones(&derived)))?);
         let call = |(request, k): &(&str, u64)| Call {
