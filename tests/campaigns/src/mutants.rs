@@ -32,7 +32,8 @@ pub struct Mutant {
 /// Mutates one rule and returns the mutation's name, or `None` if the mutation does not apply.
 type Change = fn(&Protocol, &mut Rule, &mut Rng) -> Option<&'static str>;
 
-const CHANGES: &[Change] = &[swap_head, swap_atom, drop_literal, turn_condition, other_moment, next_number];
+const CHANGES: &[Change] =
+    &[swap_head, swap_atom, drop_literal, negate_condition, swap_now_and_next, increment_number];
 
 /// Injects a random bug into the rule at index `place`. Retries if the checks reject the mutant, and returns `None` if
 /// no mutation applies.
@@ -130,7 +131,7 @@ fn drop_literal(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static
     Some("a part of the body dropped")
 }
 
-fn turn_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
+fn negate_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'static str> {
     let own = rule.on.map_or(0, |(_, n)| n);
     let mut all: Vec<&mut Literal> = rule.body.iter_mut().skip(own).collect();
     let place = rng.below(all.len().max(1));
@@ -148,7 +149,7 @@ fn turn_condition(_: &Protocol, rule: &mut Rule, rng: &mut Rng) -> Option<&'stat
     }
 }
 
-fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
+fn swap_now_and_next(p: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
     rule.head = match rule.head.clone() {
         Head::Now { rel, args } if p.relation(rel).is_table() => Head::Next { rel, args },
         Head::Next { rel, args } => Head::Now { rel, args },
@@ -157,7 +158,7 @@ fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static s
     Some("another moment")
 }
 
-fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
+fn increment_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
     fn changed(tokens: TokenStream, done: &mut bool) -> TokenStream {
         // A number after a dot is a tuple index, and must not change.
         let mut part = false;
@@ -273,12 +274,12 @@ impl Scaled {
         Ok(Scaled { base, items: Items::of_file(&text), derived: read(derived)?.0 })
     }
 
-    /// Returns all rules as (protocol index, rule index), in mutation order. The order depends only on each rule's own
-    /// text, so editing one rule does not change the mutants of the others.
+    /// Returns all rules as (protocol index, rule index), in mutation order. Editing a rule changes only its own
+    /// mutant, and those of later rules with the same punctuation.
     pub fn order(all: &[Scaled]) -> Vec<(usize, usize)> {
         let mut places: Vec<(u64, usize, usize)> = Vec::new();
         for (i, scaled) in all.iter().enumerate() {
-            places.extend((0..scaled.derived.rules.len()).map(|rule| (scaled.seed_of(rule), i, rule)));
+            places.extend(scaled.seeds().into_iter().enumerate().map(|(rule, seed)| (seed, i, rule)));
         }
         places.sort_unstable();
         places.into_iter().map(|(_, scaled, rule)| (scaled, rule)).collect()
@@ -286,15 +287,22 @@ impl Scaled {
 
     /// Returns the mutant for a rule, if any mutation applies.
     pub fn mutant(&self, rule: usize) -> Option<Mutant> {
-        mutate(&self.derived, rule, &mut Rng::new(self.seed_of(rule)))
+        mutate(&self.derived, rule, &mut Rng::new(self.seeds()[rule]))
     }
 
-    /// The RNG seed for a rule, hashed from its text.
-    fn seed_of(&self, rule: usize) -> u64 {
-        let rule = &self.derived.rules[rule];
-        let role = &self.derived.role(rule.role).name;
-        let text = format!("{} {role} {}", self.derived.name, rule_text(&self.derived, rule));
-        anabranch_verifier::tick_values::hash(&[Value::str(&text)], MUTATION_SEED)
+    /// Returns the RNG seed of each rule. It hashes the protocol's name, the rule's punctuation, and the number of
+    /// earlier rules with the same punctuation, so renaming a relation or a variable does not change it.
+    fn seeds(&self) -> Vec<u64> {
+        let mut occurrences: BTreeMap<String, usize> = BTreeMap::new();
+        let seed = |rule: &Rule| {
+            let mut shape = rule_text(&self.derived, rule);
+            shape.retain(|c| c.is_ascii_punctuation() && c != '_');
+            let count = occurrences.entry(shape.clone()).or_default();
+            *count += 1;
+            let text = format!("{} {shape} {count}", self.derived.name);
+            anabranch_verifier::tick_values::hash(&[Value::str(&text)], MUTATION_SEED)
+        };
+        self.derived.rules.iter().map(seed).collect()
     }
 
     /// Compares `derived`, instead of the scaled protocol, with the original.
@@ -327,7 +335,7 @@ pub fn justified() -> BTreeMap<String, String> {
 }
 
 fn all_files(directory: &Path, out: &mut Vec<PathBuf>) {
-    let entries = std::fs::read_dir(directory).expect("a folder").map(|e| e.expect("an entry").path());
+    let entries = std::fs::read_dir(directory).expect("a directory").map(|e| e.expect("an entry").path());
     // Skip the protocols that belong to tests.
     let mut entries: Vec<PathBuf> = entries.filter(|path| !path.ends_with("tests")).collect();
     entries.sort();
