@@ -562,6 +562,6 @@ const SENDS_KEPT: u32 = line!() - 5;
 
 #[test]
 fn a_rule_that_sends_a_logged_message_keeps_its_place() {
-    let places = Vec::from_iter((0..3).filter_map(|rule| carried::protocol().rule_place(rule)));
+    let places = Vec::from_iter(carried::protocol().rule_places.iter().copied().take(3));
     assert!(places.iter().any(|place| place.ends_with(&format!(":{SENDS_KEPT}"))), "{places:?}");
 }

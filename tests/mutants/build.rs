@@ -1,11 +1,10 @@
 //! Writes copies of the shipped rules with injected bugs.
 
-use std::path::Path;
+mod patch;
 
-/// A piece of the shipped text, and its replacement.
-type Edit = (&'static str, &'static str);
+use patch::Edit;
 
-const READ_ATOMIC: &[Edit] = &[
+const READ_ATOMIC: &[Edit<'_>] = &[
     (
         "role collector;",
         "role collector; param takes_the_newest: bool = false; param record_at_once: bool = false;
@@ -32,7 +31,7 @@ const READ_ATOMIC: &[Edit] = &[
     ),
 ];
 
-const WORKFLOWS: &[Edit] = &[
+const WORKFLOWS: &[Edit<'_>] = &[
     (
         "role shard, partitioned;",
         "role shard, partitioned; param loses_locks: bool = false; param tells_late: bool = false;",
@@ -56,20 +55,11 @@ const WORKFLOWS_RULES: &str = "
     }
 ";
 
-fn write(name: &str, file: &str, edits: &[Edit], rules: &str) {
-    let shipped = format!("../../protocols/{name}/src/{file}");
-    println!("cargo::rerun-if-changed={shipped}");
-    let source = std::fs::read_to_string(&shipped).expect("the shipped rules can be read");
-    let begin = source.find("\nanabranch::protocol! {").expect("the file has a protocol");
-    let length = source[begin..].find("\n}\n").expect("the protocol ends");
-    let mut text = source[begin..begin + length].replace("use crate::", &format!("use anabranch_{name}::"));
-    for (right, wrong) in edits {
-        assert_eq!(text.matches(right).count(), 1, "{shipped} has changed: where is `{right}` now?");
-        text = text.replace(right, wrong);
-    }
-    let out = std::env::var("OUT_DIR").expect("Cargo sets OUT_DIR");
-    std::fs::write(Path::new(&out).join(format!("{name}.rs")), text + rules + "\n}\n")
-        .expect("OUT_DIR is writable");
+fn write(name: &str, file: &str, edits: &[Edit<'_>], rules: &str) {
+    let text = patch::patched(&format!("../../protocols/{name}/src/{file}"), edits);
+    let text = text.replace("use crate::", &format!("use anabranch_{name}::"));
+    let unclosed = text.strip_suffix("}\n").expect("the protocol ends");
+    patch::write(name, &format!("{unclosed}{rules}\n}}\n"));
 }
 
 fn main() {

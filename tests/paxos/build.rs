@@ -1,10 +1,12 @@
 //! Injects bugs into the shipped text of MultiPaxos. The parameter `bug` selects one at run time, so that the rules
 //! are compiled only once.
 
+#[path = "../mutants/patch.rs"]
+mod patch;
+
 const SHIPPED: &str = "../../protocols/multi_paxos/src/lib.rs";
 
-/// A piece of the shipped text, and its replacement.
-const EDITS: &[(&str, &str)] = &[
+const EDITS: &[patch::Edit<'_>] = &[
     ("role replica;", "role replica; param bug: u64 = 0; use crate::{Bug, all_at_once, damaged};"),
     (
         "highest_vote[b, slot].unwrap_or(Err(None))",
@@ -37,14 +39,5 @@ const EDITS: &[(&str, &str)] = &[
 ];
 
 fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-changed={SHIPPED}");
-    let shipped = std::fs::read_to_string(SHIPPED).expect("the rules are there");
-    let mut rules = shipped[shipped.find("anabranch::protocol!").expect("the rules")..].to_string();
-    for (right, wrong) in EDITS {
-        assert_eq!(rules.matches(right).count(), 1, "{SHIPPED} has changed: where is `{right}` now?");
-        rules = rules.replace(right, wrong);
-    }
-    let out = std::env::var("OUT_DIR").expect("cargo says where");
-    std::fs::write(format!("{out}/rules.rs"), rules).expect("it can be written");
+    patch::write("rules", &patch::patched(SHIPPED, EDITS));
 }

@@ -308,7 +308,7 @@ fn types_that_cannot_be_inferred_are_printed() {
     // Remove the rule that determined the type of `e`. The remaining rule computes the value in Rust.
     let declaring = ir.relations.iter().find_map(|r| r.declared_by).unwrap();
     let Head::Now { args, .. } = &mut ir.rules[declaring.index()].head else { panic!("`e` is derived now") };
-    args[0].tokens = Tokens::new("helper(x)".parse().unwrap());
+    args[0].tokens = anabranch_lang::ir::Tokens::new("helper(x)".parse().unwrap());
     args[0].var = None;
     reorder(&mut ir, &[0, 2]);
     ir.rules.pop();

@@ -261,7 +261,9 @@ fn has_type(p: &Protocol, rel: RelId, column: usize, expected: &Tokens) -> Resul
             column.place,
             format!(
                 "the key `{}` of `{}` is no `{}`, as other keys are",
-                column.name, relation.name, expected.stream()
+                column.name,
+                relation.name,
+                expected.stream()
             ),
         )
         .help("give all keys of the carried tables one type")),

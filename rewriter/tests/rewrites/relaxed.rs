@@ -185,7 +185,10 @@ fn a_reply_and_its_timeout_may_part_if_both_delete_the_request() {
 
 #[test]
 fn an_executor_that_follows_a_cursor_moves() {
-    let (text, plan) = (case("pbft.rs"), split("in_order", "replica", "['runnable', 'done', 'result']"));
+    let (text, plan) = (
+        case("../../../benches/paper/src/pbft.rs"),
+        split("in_order", "replica", "['runnable', 'done', 'result']"),
+    );
     let scaled = accepted(&text, &plan, "in_order.cursor");
     assert!(scaled.contains("committed_to_other"), "{scaled}");
     refused(

@@ -76,7 +76,7 @@ fn assumptions_need_a_grant() {
 
 #[test]
 fn pbft_is_split_around_a_core_that_is_partitioned_by_sequence_number() {
-    let pbft = protocol(&case("pbft.rs"));
+    let pbft = protocol(&case("../../../benches/paper/src/pbft.rs"));
     let found = search(&pbft, &within(40), |_| {});
     assert!(found.plan.steps.iter().any(|step| step.rewrite.name() == "in_order"), "{:?}", found.plan);
     assert!(keys(&found).iter().any(|key| key.ends_with(" by seq")), "{:?}", found.plan);

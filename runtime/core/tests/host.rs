@@ -270,7 +270,8 @@ fn stale_handshakes_change_nothing() {
 fn a_client_whose_clock_is_far_off_gets_an_error() {
     let minutes = |n: u64| Duration::from_secs(60 * n);
     for (clock, refusal) in [(56, None), (64, None), (66, Some("s ahead of")), (54, Some("s behind"))] {
-        let protocol = Mock { text: "machine m", resend: true, ..Mock::new(Echo, &["front", "back"]) };
+        let protocol =
+            Mock { numbers_are_timestamps: true, resend: true, ..Mock::new(Echo, &["front", "back"]) };
         let mut town = Town::new(protocol.shared(), &[1, 1]);
         town.clocks = [(0, minutes(60)), (1, minutes(60))].into();
         (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
@@ -307,8 +308,9 @@ fn one_wrong_clock_neither_keeps_clients_out_nor_lets_the_future_in() {
 /// Otherwise `Sessions` would expire the client's session as soon as another client writes.
 #[test]
 fn the_numbers_of_a_client_that_is_never_idle_keep_up_with_the_time() {
-    for (text, waits) in [("machine m", true), ("", false)] {
-        let protocol = Mock { text, resend: true, ..Mock::new(Echo, &["front", "back"]) };
+    for waits in [true, false] {
+        let protocol =
+            Mock { numbers_are_timestamps: waits, resend: true, ..Mock::new(Echo, &["front", "back"]) };
         let mut town = Town::new(protocol.shared(), &[1, 1]);
         (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
         let client = town.client(7);
@@ -725,12 +727,12 @@ fn a_node_that_starts_partitioned_does_not_evict_a_majority() {
 /// Nodes or their disks stall repeatedly, and catch up each time. They cause backpressure only if a quorum needs them.
 #[test]
 fn a_slow_minority_does_not_set_the_pace() {
-    let votes = "back.majority()";
-    let cases = [(votes, &[3][..], false), (votes, &[2, 3], true), ("", &[3], true)];
-    for (disk, (text, slow, waited_for)) in
+    let votes = Some(1);
+    let cases = [(votes, &[3][..], false), (votes, &[2, 3], true), (None, &[3], true)];
+    for (disk, (voter, slow, waited_for)) in
         [false, true].into_iter().flat_map(|disk| cases.map(|case| (disk, case)))
     {
-        let mut town = Town::new(Mock { text, ..Mock::new(Shouts, &["front", "back"]) }.shared(), &[1, 3]);
+        let mut town = Town::new(Mock { voter, ..Mock::new(Shouts, &["front", "back"]) }.shared(), &[1, 3]);
         (town.limits.pressure_bytes, town.limits.batch_bytes, town.node_room) = (200_000, 10_000, 100_000);
         (0..4).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
         let client = town.client(7);

@@ -6,7 +6,7 @@ use anabranch_core::node::*;
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError, put_varint};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The only request's tag.
 pub const ASK: u16 = 7;
@@ -83,12 +83,15 @@ pub struct Mock<B> {
     pub behaviour: B,
     pub fingerprint: u64,
     pub roles: &'static [&'static str],
-    pub text: &'static str,
+    pub numbers_are_timestamps: bool,
+    /// The role whose votes are counted.
+    pub voter: Option<usize>,
     pub resend: bool,
     /// All roles are parts of the first and share its fate.
     pub fate: bool,
     pub by: Option<usize>,
     pub params: Vec<ParamInfo>,
+    pub descriptor: OnceLock<Descriptor>,
 }
 
 impl<B: Behaviour> Mock<B> {
@@ -97,45 +100,31 @@ impl<B: Behaviour> Mock<B> {
             behaviour,
             fingerprint: 42,
             roles,
-            text: "",
+            numbers_are_timestamps: false,
+            voter: None,
             resend: false,
             fate: false,
             by: None,
             params: Vec::new(),
+            descriptor: OnceLock::new(),
         }
     }
     pub fn shared(self) -> Arc<dyn Protocol> {
         Arc::new(self)
     }
-}
-
-impl<B: Behaviour> Protocol for Mock<B> {
-    fn name(&self) -> &'static str {
-        "mock"
-    }
-    fn text(&self) -> &'static str {
-        self.text
-    }
-    fn fingerprint(&self) -> u64 {
-        self.fingerprint
-    }
-    fn roles(&self) -> &'static [&'static str] {
-        self.roles
-    }
-    fn role_infos(&self) -> Vec<RoleInfo> {
-        let info = |role| RoleInfo {
+    fn describe(&self) -> Descriptor {
+        let roles = 0..self.roles.len() as u16;
+        let role = |role| RoleInfo {
             whole: (self.fate && role > 0).then_some(0),
-            partitioned: false,
             shares_fate: self.fate,
+            votes: self.voter == Some(role),
+            ..RoleInfo::default()
         };
-        (0..self.roles.len()).map(info).collect()
-    }
-    fn requests(&self) -> Vec<RequestInfo> {
-        let all = (0..self.roles.len() as u16).collect();
-        let info = RequestInfo {
+        let request = RequestInfo {
             gone: B::WATCHES.then_some(GONE),
             name: "ask",
             docs: "",
+            declaration: "",
             tag: ASK,
             role: 0,
             resend: self.resend,
@@ -145,30 +134,41 @@ impl<B: Behaviour> Protocol for Mock<B> {
             args: vec![("text", Schema::Bytes)],
             reply: vec![("text", Schema::Bytes)],
             error: Some(Schema::Str),
-            answered_by: all,
+            answered_by: roles.clone().collect(),
         };
-        vec![info]
-    }
-    fn messages(&self) -> Vec<MessageInfo> {
-        Vec::new()
-    }
-    fn params(&self) -> Vec<ParamInfo> {
-        self.params.clone()
-    }
-    fn tables(&self) -> Vec<TableInfo> {
         let table = |role| TableInfo {
             name: "state",
             tag: 0,
             role,
             durable: false,
             ghost: false,
-            routing: anabranch_core::node::TableRouting::Unsaid,
+            routing: TableRouting::Unsaid,
             columns: vec![("n", U64)],
         };
-        (0..self.roles.len() as u16).map(table).collect()
+        Descriptor {
+            name: "mock",
+            fingerprint: self.fingerprint,
+            roles: self.roles,
+            role_infos: Vec::from_iter((0..self.roles.len()).map(role)).leak(),
+            request_numbers_are_timestamps: self.numbers_are_timestamps,
+            requests: vec![request],
+            params: self.params.clone(),
+            tables: roles.map(table).collect(),
+            events: vec![MessageInfo {
+                name: "told",
+                declaration: "",
+                tag: EVENT,
+                role: 0,
+                columns: vec![("n", U64)],
+            }],
+            ..Descriptor::default()
+        }
     }
-    fn events(&self) -> Vec<MessageInfo> {
-        vec![MessageInfo { name: "told", tag: EVENT, role: 0, columns: vec![("n", U64)] }]
+}
+
+impl<B: Behaviour> Protocol for Mock<B> {
+    fn descriptor(&self) -> &Descriptor {
+        self.descriptor.get_or_init(|| self.describe())
     }
     fn check(&self, layout: &Layout, _: &BTreeMap<String, Value>) -> Vec<String> {
         match layout.roles.iter().any(|r| r.instances > 100) {

@@ -120,7 +120,9 @@ fn roles_speculate_unless_a_majority_is_asked() {
         let text = format!(
             "protocol = \"mock\"\ndurability = \"{durability}\"\n[roles.front]\ninstances = 1\n[roles.back]\ninstances = 2\n{back}"
         );
-        Deployment::parse(path, &text, &protocol).map(|deployment| deployment.speculates(&protocol))
+        Deployment::parse(path, &text, &protocol)
+            .map(|deployment| deployment.speculates(&protocol))
+            .map_err(|errors| errors.to_string())
     };
     assert_eq!(nodes("speculative", ""), Ok(vec![true; 3]));
     assert_eq!(nodes("speculative", "durability = \"group-commit\""), Ok(vec![true, false, false]));

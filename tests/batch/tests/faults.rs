@@ -5,7 +5,7 @@
 //! a few programs and only some of the kinds.
 
 use anabranch_campaigns::campaign::code_mutants;
-use anabranch_campaigns::campaign::run::{Inputs, Program, Ran, run};
+use anabranch_campaigns::campaign::run::{Inputs, Program, RunResult, run};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::caught;
 use anabranch_verifier::random::Rng;
@@ -38,7 +38,8 @@ fn faults_in_generated_code_are_noticed() {
                 anabranch_batch::choose(fault);
                 let inputs = Inputs::Random(Rng::new(seed * 100 + round), 25);
                 let ran = caught(|| run(&program, inputs, Some(&maker), &mut |_, _, _| {}));
-                ran.unwrap_or_else(|panic| Ran { difference: Some(panic.0), ..Ran::default() }).difference
+                ran.unwrap_or_else(|panic| RunResult { difference: Some(panic.0), ..RunResult::default() })
+                    .difference
             })
         };
         // Without a bug there must be no difference, or the other results mean nothing.

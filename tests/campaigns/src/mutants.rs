@@ -274,12 +274,12 @@ impl Scaled {
         Ok(Scaled { base, items: Items::of_file(&text), derived: read(derived)?.0 })
     }
 
-    /// Returns all rules as (protocol index, rule index), in mutation order. Editing a rule changes only its own
-    /// mutant, and those of later rules with the same punctuation.
+    /// Returns all rules as (protocol index, rule index), in mutation order. The order depends only on each rule's own
+    /// text, so editing one rule does not change the mutants of the others.
     pub fn order(all: &[Scaled]) -> Vec<(usize, usize)> {
         let mut places: Vec<(u64, usize, usize)> = Vec::new();
         for (i, scaled) in all.iter().enumerate() {
-            places.extend(scaled.seeds().into_iter().enumerate().map(|(rule, seed)| (seed, i, rule)));
+            places.extend((0..scaled.derived.rules.len()).map(|rule| (scaled.seed_of(rule), i, rule)));
         }
         places.sort_unstable();
         places.into_iter().map(|(_, scaled, rule)| (scaled, rule)).collect()
@@ -287,22 +287,15 @@ impl Scaled {
 
     /// Returns the mutant for a rule, if any mutation applies.
     pub fn mutant(&self, rule: usize) -> Option<Mutant> {
-        mutate(&self.derived, rule, &mut Rng::new(self.seeds()[rule]))
+        mutate(&self.derived, rule, &mut Rng::new(self.seed_of(rule)))
     }
 
-    /// Returns the RNG seed of each rule. It hashes the protocol's name, the rule's punctuation, and the number of
-    /// earlier rules with the same punctuation, so renaming a relation or a variable does not change it.
-    fn seeds(&self) -> Vec<u64> {
-        let mut occurrences: BTreeMap<String, usize> = BTreeMap::new();
-        let seed = |rule: &Rule| {
-            let mut shape = rule_text(&self.derived, rule);
-            shape.retain(|c| c.is_ascii_punctuation() && c != '_');
-            let count = occurrences.entry(shape.clone()).or_default();
-            *count += 1;
-            let text = format!("{} {shape} {count}", self.derived.name);
-            anabranch_verifier::tick_values::hash(&[Value::str(&text)], MUTATION_SEED)
-        };
-        self.derived.rules.iter().map(seed).collect()
+    /// The RNG seed for a rule, hashed from its text.
+    fn seed_of(&self, rule: usize) -> u64 {
+        let rule = &self.derived.rules[rule];
+        let role = &self.derived.role(rule.role).name;
+        let text = format!("{} {role} {}", self.derived.name, rule_text(&self.derived, rule));
+        anabranch_verifier::tick_values::hash(&[Value::str(&text)], MUTATION_SEED)
     }
 
     /// Compares `derived`, instead of the scaled protocol, with the original.

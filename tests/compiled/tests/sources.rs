@@ -29,7 +29,7 @@ fn files(directory: &Path, out: &mut Vec<PathBuf>) {
 fn protocols() -> Vec<(Protocol, Items)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut all = Vec::new();
-    ["testdata/programs", "../protocols", "../benches/paper/src/micro", "../examples"]
+    ["../verifier/testdata/programs", "../protocols", "../benches/paper/src/micro", "../examples"]
         .iter()
         .for_each(|f| files(&root.join(f), &mut all));
     let mut out = Vec::new();
@@ -98,7 +98,8 @@ fn a_stale_read_is_found_in_turns() {
     let all = Scaled::checked_in();
     let scaled = all.iter().find(|scaled| scaled.derived.name == "multi_paxos_scaled").expect("checked in");
     let text = anabranch_lang::print::print(&scaled.derived);
-    let wrong = text.replace("confirm(b, n, r, q), promised(b);", "confirm(b, n, r, q);");
+    let wrong = text
+        .replace("confirm_read_index(b, n, r, batch), promised(b);", "confirm_read_index(b, n, r, batch);");
     assert_ne!(wrong, text);
     let wrong = anabranch_lang::parse_str(&wrong).protocol.expect("a protocol");
     let checked =

@@ -32,7 +32,7 @@ pub(crate) enum ResponseError {
     #[error(transparent)]
     Result(#[from] ValueError),
     #[error("`{function}` takes `{expected}`: {source}")]
-    Arguments { function: String, expected: String, source: ValueError },
+    Arguments { function: String, expected: String, source: Box<ValueError> },
     /// A rule of the protocol is broken.
     #[error("{0}")]
     Violation(String),

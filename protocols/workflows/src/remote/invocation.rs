@@ -431,7 +431,7 @@ impl Invocation {
         let encoded = encoded.map_err(|source| ResponseError::Arguments {
             function: name.to_string(),
             expected: callee.arguments.schema.to_string(),
-            source,
+            source: source.into(),
         })?;
         Ok((callee, encoded))
     }

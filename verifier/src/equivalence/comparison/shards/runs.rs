@@ -111,8 +111,7 @@ impl Pair {
         if theirs.len() != ours.len() || !theirs.iter().zip(&ours).all(fits) {
             return Err(SetupError::Incomparable(format!(
                 "`{}` must have the requests of `{}`, in the same order",
-                protocols[1].name,
-                protocols[0].name
+                protocols[1].name, protocols[0].name
             )));
         }
         let requests = theirs.into_iter().zip(ours).map(<[_; 2]>::from).collect();
