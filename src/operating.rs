@@ -3,6 +3,7 @@
 pub mod call;
 #[cfg(feature = "tls")]
 pub mod certify;
+mod conversion;
 pub mod deploy;
 #[cfg(feature = "gateway")]
 pub mod gateway;

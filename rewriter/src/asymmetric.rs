@@ -45,7 +45,7 @@ use crate::verdict::{Assumption, Outcome};
 use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RuleId, Version};
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "asymmetric";
+pub(crate) const NAME: &str = "asymmetric";
 
 const METHOD: Method = Method { name: NAME, carries: Carries::HeldUnits, check_precondition };
 

@@ -77,7 +77,7 @@ impl Decoupling {
 
     /// Whether responses then wait for an acknowledgement. Only the author of a plan may choose such a decoupling, and
     /// may also set [`Cut::general`].
-    pub fn delays_responses(self) -> bool {
+    pub(crate) fn delays_responses(self) -> bool {
         self == Decoupling::Asymmetric
     }
 }
@@ -88,7 +88,7 @@ pub struct Explained {
     /// The cut, with a generated name for the part.
     pub cut: Cut,
     /// By decoupling, in the order of [`Decoupling::ALL`].
-    pub verdicts: Vec<(Decoupling, Outcome)>,
+    pub(crate) verdicts: Vec<(Decoupling, Outcome)>,
 }
 
 impl Explained {

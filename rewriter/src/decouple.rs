@@ -13,9 +13,9 @@ pub(crate) struct Method {
     /// Its name in precondition items and plans.
     pub name: &'static str,
     /// How facts cross the split.
-    pub carries: Carries,
+    pub(crate) carries: Carries,
     /// Checks the precondition under which the arrival time of those facts is unobservable.
-    pub check_precondition: fn(&Sides<'_>, &Cone, &Cut) -> Result<Established, Violation>,
+    pub(crate) check_precondition: fn(&Sides<'_>, &Cone, &Cut) -> Result<Established, Violation>,
 }
 
 /// How facts travel from one part to the other.
@@ -85,6 +85,7 @@ impl Method {
         Ok(Rewritten {
             protocol,
             justification: Justification { title, established, assumptions, tables: Vec::new() },
+            queued_inputs: Vec::new(),
         })
     }
 

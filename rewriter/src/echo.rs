@@ -30,7 +30,7 @@ use anabranch_lang::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
 use std::collections::BTreeSet;
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "echo";
+pub(crate) const NAME: &str = "echo";
 
 const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, check_precondition };
 

@@ -6,7 +6,7 @@
 mod alternatives;
 mod table;
 
-pub use alternatives::{Alternative, alternatives, alternatives_text};
+pub use alternatives::{alternatives, alternatives_text};
 pub use table::table;
 
 use crate::analysis::arguments::sent_by_clients;
@@ -125,7 +125,7 @@ impl RewriteOption {
 }
 
 /// The number of cuts examined per role, best first. Each takes time proportional to the size of the protocol.
-pub const CUTS_EXAMINED: usize = 24;
+pub(crate) const CUTS_EXAMINED: usize = 24;
 /// How many keys of a role are tried with a sequencer.
 const KEYS_SEQUENCED: usize = 4;
 
@@ -410,7 +410,7 @@ pub struct Outlook {
     /// Columns that hold a `Req` or an id are omitted.
     pub spread: BTreeSet<String>,
     /// If the role can be partitioned: whether the partitions of an instance then share fate.
-    pub share_fate: bool,
+    pub(crate) share_fate: bool,
     /// The distinct reasons for refusals. Those that prevent any partitioning come first, then those that prevent the
     /// most splits.
     pub obstacles: Vec<Obstacle>,

@@ -25,7 +25,7 @@ use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId};
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "functional";
+pub(crate) const NAME: &str = "functional";
 
 const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: false }, check_precondition };
 

@@ -33,7 +33,7 @@ use quote::quote;
 use std::collections::BTreeSet;
 
 /// The rewrite's name in precondition items and plans.
-pub const NAME: &str = "hoist";
+pub(crate) const NAME: &str = "hoist";
 
 /// The arguments of the rewrite.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -98,7 +98,7 @@ fn hoisted(p: &Protocol, step: &Hoist) -> Result<Rewritten, Violation> {
         established: vec![evidence],
         assumptions: Vec::new(),
     };
-    Ok(Rewritten { protocol: crate::split::finish(&out)?, justification })
+    Ok(Rewritten { protocol: crate::split::finish(&out)?, justification, queued_inputs: Vec::new() })
 }
 
 fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Violation> {

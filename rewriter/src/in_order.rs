@@ -33,7 +33,7 @@ use anabranch_lang::ir::{Atom, Head, Literal, Pattern, Protocol, RelId, Relation
 use anabranch_lang::keys::{Keys, Span};
 
 /// The rewrite's name in precondition items and plans.
-pub const NAME: &str = "in_order";
+pub(crate) const NAME: &str = "in_order";
 
 const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, check_precondition };
 

@@ -22,7 +22,7 @@ use crate::verdict::Outcome;
 use anabranch_lang::ir::{Protocol, RelationKind};
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "independent";
+pub(crate) const NAME: &str = "independent";
 
 const METHOD: Method = Method { name: NAME, carries: Carries::Nothing, check_precondition };
 

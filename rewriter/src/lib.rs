@@ -65,7 +65,7 @@ mod typed_literals;
 mod verdict;
 
 pub use asymmetric::asymmetric;
-pub use cut::{BadHead, Cut, Moved};
+pub use cut::{Cut, Moved};
 pub use cuts::{Decoupling, Explained, cuts, explain_role};
 pub use echo::echo;
 pub use functional::functional;

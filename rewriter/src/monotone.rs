@@ -51,7 +51,7 @@ use anabranch_lang::keys::{Keys, Span};
 use std::collections::BTreeMap;
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "monotone";
+pub(crate) const NAME: &str = "monotone";
 
 const METHOD: Method = Method { name: NAME, carries: Carries::Facts { once: true }, check_precondition };
 

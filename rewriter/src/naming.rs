@@ -43,7 +43,7 @@ use anabranch_lang::resolve::typed::Known;
 use std::collections::BTreeSet;
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "naming";
+pub(crate) const NAME: &str = "naming";
 
 /// The arguments of the rewrite.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -163,7 +163,7 @@ fn named(p: &Protocol, step: &Naming) -> Result<Rewritten, Violation> {
         established: established.into(),
         assumptions: Vec::new(),
     };
-    Ok(Rewritten { protocol, justification })
+    Ok(Rewritten { protocol, justification, queued_inputs: Vec::new() })
 }
 
 /// Gives the prefix of an `on` block an event, which all rules of the block read.

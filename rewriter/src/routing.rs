@@ -87,7 +87,7 @@ pub fn is_input(relation: &Relation) -> bool {
 
 /// Whether a relation's routing is declared in the protocol and computed by nodes. That holds for inputs, and for
 /// durable tables, whose rows move when partitions are added.
-pub fn is_written(relation: &Relation) -> bool {
+pub(crate) fn is_written(relation: &Relation) -> bool {
     is_input(relation) || relation.is_table() && relation.durable
 }
 
@@ -98,14 +98,14 @@ pub fn find(p: &Protocol, role: RoleId, name: &str) -> Option<RelId> {
 }
 
 /// The columns that a routing may use: no lattice columns, and only the key of a keyed table or view.
-pub fn routable(relation: &Relation) -> Vec<usize> {
+pub(crate) fn routable(relation: &Relation) -> Vec<usize> {
     let end = relation.key.filter(|_| !is_input(relation)).unwrap_or(relation.columns.len());
     (0..end).filter(|i| relation.columns[*i].lattice.is_none()).collect()
 }
 
 /// Parses an expression over a relation's columns. Returns `None` if it is not valid Rust, uses no column, or uses
 /// other variables.
-pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
+pub(crate) fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     let tokens: TokenStream = text.parse().ok()?;
     let parsed = syn::parse2::<syn::Expr>(tokens.clone()).ok()?;
     let mut found: Vec<String> = Vec::new();

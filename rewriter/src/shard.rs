@@ -34,7 +34,7 @@ use anabranch_lang::ir::{
 use key::Key;
 
 /// The rewrite's name in plans.
-pub const NAME: &str = "shard";
+pub(crate) const NAME: &str = "shard";
 /// The request by which `anabranch member` changes the voting members. It is always sent to one shard.
 const MEMBERSHIP: &str = "membership";
 
@@ -114,6 +114,7 @@ fn sharded(p: &Protocol, step: &Shard) -> Result<Rewritten, Violation> {
     Ok(Rewritten {
         protocol,
         justification: Justification { title, established, assumptions, tables: Vec::new() },
+        queued_inputs: Vec::new(),
     })
 }
 

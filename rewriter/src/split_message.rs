@@ -38,7 +38,7 @@ use anabranch_lang::substitute::{Values, substitute_all};
 use std::collections::BTreeSet;
 
 /// The rewrite's name in precondition items and plans.
-pub const NAME: &str = "split_message";
+pub(crate) const NAME: &str = "split_message";
 
 /// The arguments of the step.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -77,6 +77,7 @@ pub fn split_message(p: &Protocol, step: &SplitMessage) -> Outcome {
     Ok(Rewritten {
         protocol,
         justification: Justification { title, established: vec![evidence], ..Justification::default() },
+        queued_inputs: Vec::new(),
     })
 }
 

@@ -38,7 +38,7 @@ use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId, Version};
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "state_machine";
+pub(crate) const NAME: &str = "state_machine";
 
 const METHOD: Method = Method { name: NAME, carries: Carries::Units, check_precondition };
 

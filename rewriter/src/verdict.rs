@@ -14,6 +14,8 @@ pub struct Rewritten {
     pub protocol: Protocol,
     /// Why it may replace the original.
     pub justification: Justification,
+    /// The names of the inputs that now wait at a sequencer, until it has frozen all partitions.
+    pub queued_inputs: Vec<String>,
 }
 
 /// One item of a rewrite's precondition, as named in the rewrite's documentation: `functional.one-atom`.

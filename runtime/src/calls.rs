@@ -418,12 +418,12 @@ impl Calling {
     }
 
     /// Whether the node should [linger](Linger) before it sleeps.
-    pub fn lingers(&self) -> bool {
+    pub(crate) fn lingers(&self) -> bool {
         self.shared.lingers
     }
 
     /// Whether calls have started since this method was last called.
-    pub fn has_begun(&mut self) -> bool {
+    pub(crate) fn has_begun(&mut self) -> bool {
         std::mem::take(&mut self.begun)
     }
 

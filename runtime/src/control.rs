@@ -205,7 +205,7 @@ impl Control {
 
     /// Assigns a new address to `node`'s member slot, or empties the slot if `address` is `None`. Fails if the node
     /// `stays` has left. See [`Survey::change`](crate::members::Survey::change).
-    pub fn set_member_slot(
+    pub(crate) fn set_member_slot(
         &mut self,
         node: NodeIndex,
         address: Option<SocketAddr>,

@@ -163,7 +163,7 @@ impl Store {
     }
 
     /// Persists the peers' incarnations for later incarnations of this node.
-    pub fn keep_met(&mut self, incarnations: &BTreeMap<u32, PeerIncarnation>) {
+    pub(crate) fn keep_met(&mut self, incarnations: &BTreeMap<u32, PeerIncarnation>) {
         let line = |(node, peer): (&u32, &PeerIncarnation)| {
             let PeerIncarnation { incarnation, boot, slot_version, durable: Extent { epoch, record } } = peer;
             format!("{} {incarnation} {boot} {slot_version} {epoch} {record}\n", self.names[*node as usize])
@@ -178,7 +178,7 @@ impl Store {
     }
 
     /// Fails if this program would look for the stored data in other partitions. Returns the node's sampler.
-    pub fn check_routing(
+    pub(crate) fn check_routing(
         &mut self,
         protocol: &dyn Protocol,
         position: NodePosition,
@@ -200,7 +200,7 @@ impl Store {
     }
 
     /// Records that a copy of the directory may be outdated, until the node stops gracefully.
-    pub fn mark_in_use(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn mark_in_use(&mut self) -> Result<(), StoreError> {
         let matters = self.may_lose && !self.contested;
         Ok(if matters {
             in_use::mark(&mut self.node_dir, true)
@@ -230,7 +230,7 @@ impl Store {
 
     /// Marks the data directory as out of date, because the peer `by` knows an incarnation that it lacks. State in the
     /// log service is not marked, since that incarnation usually owns it now.
-    pub fn supersede(&mut self, by: &str) {
+    pub(crate) fn supersede(&mut self, by: &str) {
         if self.contested {
             return;
         }
@@ -282,7 +282,7 @@ impl Store {
     }
 
     /// Records what a rescale must know of the program, if that has changed.
-    pub fn keep_program(&mut self, program: &Program) -> Result<(), StoreError> {
+    pub(crate) fn keep_program(&mut self, program: &Program) -> Result<(), StoreError> {
         let text = program.text();
         if *self.notes.get(PROGRAM).unwrap_or(&Program::default().text()) != text {
             if !self.contested {
@@ -295,7 +295,7 @@ impl Store {
 
     /// Records the current node numbering. This is the last step of a start, so that the change can be reverted after a
     /// rejected start.
-    pub fn keep_numbers(&mut self, speculates: bool) -> Result<(), StoreError> {
+    pub(crate) fn keep_numbers(&mut self, speculates: bool) -> Result<(), StoreError> {
         let names = self.names.join("\n");
         if speculates && self.notes.get(NUMBERS) != Some(&names) {
             // The WAL thread only warns if it cannot write a file, and without this file the next start may be
@@ -332,7 +332,7 @@ impl Store {
     }
 
     /// How long the write in flight has taken so far.
-    pub fn busy_for(&self) -> Duration {
+    pub(crate) fn busy_for(&self) -> Duration {
         self.wal.busy_for()
     }
 
@@ -344,7 +344,7 @@ impl Store {
     }
 
     /// Sets the file that receives the node's durable events. It is fsynced before a snapshot replaces their records.
-    pub fn sync_before_snapshots(&mut self, event_file: std::sync::Arc<File>) {
+    pub(crate) fn sync_before_snapshots(&mut self, event_file: std::sync::Arc<File>) {
         self.wal.sync_before_snapshots(event_file);
     }
 
@@ -373,7 +373,7 @@ impl Store {
         }
     }
 
-    pub fn writes_and_syncs(&self) -> (u64, u64) {
+    pub(crate) fn writes_and_syncs(&self) -> (u64, u64) {
         let stats = self.wal.stats();
         (stats.groups, stats.groups + stats.snapshots)
     }

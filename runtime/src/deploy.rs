@@ -42,7 +42,7 @@ mod secret;
 pub use document::DeploymentFile;
 pub use error::{DeployError, DeployErrorKind, DeployErrors};
 pub use file::{GatewaySettings, Installation, Publish, Resources};
-pub use param::{ParamError, duration_text, parse_duration, parse_param};
+pub use param::{ParamError, parse_duration, parse_param};
 pub use running::Running;
 pub use secret::Secret;
 
@@ -414,7 +414,7 @@ impl Deployment {
 
     /// The address at which an individually started node serves metrics and health checks over HTTP. The first node of
     /// each host uses the port of [`Deployment::monitor`], and the others use the following ports.
-    pub fn monitor_address(&self, index: NodeIndex) -> Option<SocketAddr> {
+    pub(crate) fn monitor_address(&self, index: NodeIndex) -> Option<SocketAddr> {
         let (first, addresses) = (self.monitor?, self.addresses()?);
         let host = addresses[index.0 as usize].ip();
         let before = addresses[..index.0 as usize].iter().filter(|address| address.ip() == host).count();

@@ -251,14 +251,14 @@ pub(crate) struct Setting {
     pub drain: Option<Drain>,
     /// The file that persists the membership, if any.
     pub directory: Option<DirectoryFile>,
-    pub security: Security,
+    pub(crate) security: Security,
     /// Whether CPU time is the thread's or the process's.
-    pub shares_process: bool,
+    pub(crate) shares_process: bool,
     /// The store that the node was recovered from, if it is durable. Its waker must wake this event loop.
     pub store: Option<Store>,
     pub sampler: Sampler,
     /// The receiver of durable events.
-    pub subscription: Option<Subscription>,
+    pub(crate) subscription: Option<Subscription>,
     /// The receiver of trace spans.
     pub traces: Option<Traces>,
     /// Runs the node's calls, if it has any. Its waker must wake this event loop.
@@ -369,7 +369,7 @@ impl Driver {
     }
 
     /// Makes the driver publish its statistics to `board`, for monitoring.
-    pub fn with_board(&mut self, board: Arc<Board>) {
+    pub(crate) fn with_board(&mut self, board: Arc<Board>) {
         self.board = Some(board);
     }
 

@@ -32,7 +32,7 @@
 //! | To | Use |
 //! |---|---|
 //! | describe where nodes run | [`deploy`] |
-//! | run nodes in this process, or as child processes | [`embed`], [`launch`] |
+//! | run nodes in this process | [`embed`] |
 //! | send requests | [`client`] |
 //! | call external functions from rules | [`calls`] |
 //! | test a protocol with a script | [`transcript`] |
@@ -48,25 +48,33 @@ pub use anabranch_macros::protocol;
 
 pub mod calls;
 pub mod client;
+#[doc(hidden)]
 pub mod control;
 mod data_dir;
 pub mod deploy;
 mod driver;
 pub mod embed;
+#[doc(hidden)]
 pub mod json;
 #[doc(hidden)]
 pub mod kept;
+#[doc(hidden)]
 pub mod launch;
 mod linger;
 #[doc(hidden)]
 pub mod logging;
+#[doc(hidden)]
 pub mod members;
+#[doc(hidden)]
 pub mod metrics;
 mod monitor;
+#[doc(hidden)]
 pub mod observe;
 #[doc(hidden)]
 pub mod private;
+#[doc(hidden)]
 pub mod replace;
+#[doc(hidden)]
 pub mod rescale;
 #[doc(hidden)]
 pub mod slow;
@@ -78,6 +86,7 @@ pub mod transcript;
 mod transport;
 #[doc(hidden)]
 pub mod typed;
+#[doc(hidden)]
 pub mod wal;
 
 pub use anabranch_core::link::hello::Refusal;

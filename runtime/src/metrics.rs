@@ -114,9 +114,9 @@ pub struct DiskStats {
     /// Bytes that are not yet durable. Outputs that depend on them are held.
     pub waiting_bytes: u64,
     /// How long the write in flight has taken so far.
-    pub busy_ms: u64,
+    pub(crate) busy_ms: u64,
     /// Whether the WAL is stored in the log service (`storage`).
-    pub in_log: bool,
+    pub(crate) in_log: bool,
 }
 
 /// Calls of one name that keep failing.
@@ -126,7 +126,7 @@ pub struct CallStats {
     /// The call's name.
     pub call: String,
     /// How long all calls have been failing.
-    pub failing_ms: u64,
+    pub(crate) failing_ms: u64,
     /// The last error.
     pub why: String,
 }
@@ -338,7 +338,7 @@ impl NodeStats {
     }
 
     /// The statistics in the Prometheus text format.
-    pub fn prometheus(&self) -> String {
+    pub(crate) fn prometheus(&self) -> String {
         let mut out = String::new();
         let mut put = |name: &str, kind: &str, rows: &[(&str, &dyn Display)]| {
             let _ = writeln!(out, "# TYPE {name} {kind}");

@@ -44,7 +44,7 @@ impl Board {
         now + EVERY
     }
 
-    pub fn set_vacant(&self, is_vacant: bool) {
+    pub(crate) fn set_vacant(&self, is_vacant: bool) {
         self.is_vacant.store(is_vacant, Ordering::Relaxed);
     }
 

@@ -131,7 +131,7 @@ impl Clock {
     }
 
     #[inline]
-    pub fn set_factor(&mut self, factor: u32) {
+    pub(crate) fn set_factor(&mut self, factor: u32) {
         if factor != self.factor {
             *self = Clock { base: self.now(), since: uptime(), factor };
         }

@@ -200,7 +200,7 @@ impl Wal {
     }
 
     /// How long the write in flight has taken so far.
-    pub fn busy_for(&self) -> Duration {
+    pub(crate) fn busy_for(&self) -> Duration {
         self.in_flight.map_or(Duration::ZERO, |(since, _)| since.elapsed())
     }
 
@@ -294,12 +294,12 @@ impl Wal {
 
     /// The bytes that recovery would read: the last snapshot, and the WAL since. This bounds the next snapshot's
     /// length.
-    pub fn replayed_bytes(&self) -> u64 {
+    pub(crate) fn replayed_bytes(&self) -> u64 {
         self.last_image + self.since_snapshot
     }
 
     /// The error of the last snapshot, if it failed.
-    pub fn snapshot_error(&self) -> Option<&DiskError> {
+    pub(crate) fn snapshot_error(&self) -> Option<&DiskError> {
         self.no_snapshot.as_ref()
     }
 
@@ -597,7 +597,7 @@ pub(crate) fn open_disk(dir: &Path) -> Result<Box<dyn Disk>, DiskError> {
 
 /// Opens a node's data directory in the log service. The arguments are the service's deployment file, the log's name,
 /// and a local directory for the copy.
-pub type OpenInLog = fn(&Path, &str, FsDisk) -> Result<Box<dyn Disk>, DiskError>;
+pub(crate) type OpenInLog = fn(&Path, &str, FsDisk) -> Result<Box<dyn Disk>, DiskError>;
 
 static IN_LOGS: OnceLock<OpenInLog> = OnceLock::new();
 

@@ -17,7 +17,7 @@ pub(crate) use bundle::CLIENT_HEADING;
 use crate::args::{Deploy, Target};
 use crate::deployment::read_file;
 use crate::exit::{Exit, OrUsage, Result, usage};
-use crate::operating::rescale::Task;
+use crate::operating::conversion::Task;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, DeploymentFile, Installation, Resources};
 use std::collections::BTreeMap;

@@ -27,7 +27,7 @@ pub struct Compiled {
 
 /// The schemas of a role's relations, used to translate a compiled node's output into the interpreter's values.
 #[derive(Clone)]
-pub struct RoleShapes {
+pub(crate) struct RoleShapes {
     /// The role's own relations and those that belong to no role, by name.
     names: BTreeMap<String, RelId>,
     /// The column schemas of messages and requests (without the `Req`). `replies` has those of responses and errors.
@@ -130,7 +130,7 @@ impl RoleShapes {
     }
 
     /// A node's state between ticks.
-    pub fn stored_state(&self, protocol: &Protocol, node: &dyn Node) -> Facts {
+    pub(crate) fn stored_state(&self, protocol: &Protocol, node: &dyn Node) -> Facts {
         let mut facts = Facts::new();
         for (name, &rel) in &self.names {
             let relation = protocol.relation(rel);

@@ -100,7 +100,7 @@ pub struct Waiting {
     /// The row's columns.
     pub row: Row,
     /// The time at which the row is due, on the clock of [`TickArgs::now_ms`].
-    pub due_ms: u64,
+    pub(crate) due_ms: u64,
 }
 
 /// Runs one node of a role.
@@ -152,7 +152,7 @@ pub fn endless(relation: &str, rows: usize) -> Broken {
 }
 
 /// The message for a rule that dropped a match because of an arithmetic error. `rule` is the rule's location.
-pub fn arithmetic_error(rule: &str) -> String {
+pub(crate) fn arithmetic_error(rule: &str) -> String {
     format!("{rule}: arithmetic error (overflow or division by zero), so the rule does not fire")
 }
 
@@ -189,7 +189,7 @@ pub fn tidy(mut facts: Facts) -> Facts {
 
 impl Outcome {
     /// The pending timer rows, with the due time set to 0 for timers with jitter, which each engine chooses freely.
-    pub fn without_jitter(&self, protocol: &Protocol) -> BTreeSet<Waiting> {
+    pub(crate) fn without_jitter(&self, protocol: &Protocol) -> BTreeSet<Waiting> {
         let jittery = |rel: RelId| match &protocol.relation(rel).kind {
             RelationKind::Timer(timer) => match &timer.schedule {
                 Schedule::After { jitter, .. } | Schedule::Every { jitter, .. } => jitter.is_some(),
@@ -261,10 +261,10 @@ pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, Panic> {
 }
 
 /// Derivations are counted up to this number, since a recursive event has infinitely many.
-pub const MAX_DERIVATIONS: u32 = 8;
+pub(crate) const MAX_DERIVATIONS: u32 = 8;
 
 /// For each rule, whether it has ever fired.
-pub type Fired = std::sync::Arc<[std::sync::atomic::AtomicBool]>;
+pub(crate) type Fired = std::sync::Arc<[std::sync::atomic::AtomicBool]>;
 
 thread_local! {
     static QUIET: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };

@@ -41,14 +41,17 @@
 pub mod check;
 #[doc(hidden)]
 pub mod compiled;
+#[doc(hidden)]
 pub mod diagram;
 mod durations;
 #[doc(hidden)]
 pub mod engine;
 pub mod equivalence;
+#[doc(hidden)]
 pub mod eval;
 #[doc(hidden)]
 pub mod exec;
+#[doc(hidden)]
 pub mod explore;
 pub mod history;
 #[doc(hidden)]
@@ -64,7 +67,9 @@ pub mod routing;
 pub mod sim;
 #[doc(hidden)]
 pub mod tick_values;
+#[doc(hidden)]
 pub mod trace;
+#[doc(hidden)]
 pub mod validation;
 #[doc(hidden)]
 pub mod workload;

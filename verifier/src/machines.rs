@@ -10,7 +10,7 @@ use anabranch_lang::ir::{Machine, MachineId, Protocol, RelId, RoleId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of a state machine between two ticks.
-pub struct MachineState {
+pub(crate) struct MachineState {
     /// The first slot not yet applied.
     pub next: u64,
     /// The state machine itself.

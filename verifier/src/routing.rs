@@ -52,7 +52,7 @@ pub fn role_infos(protocol: &Protocol) -> Vec<RoleInfo> {
 
 /// The nodes that receive a message sent to `instance`, or none if there is no such instance. In a sharded protocol,
 /// the sender is assumed to be in shard 0.
-pub fn receivers(
+pub(crate) fn receivers(
     protocol: &Protocol,
     leaves: &dyn Leaves,
     layout: &std::sync::Arc<Layout>,

@@ -9,7 +9,7 @@ use std::fmt::Write;
 
 /// The figures of one target at one number of clients: medians over the rounds.
 #[derive(Clone, Debug, Serialize)]
-pub struct Side {
+pub(crate) struct Side {
     /// The target.
     pub target: String,
     /// Closed-loop clients.
@@ -17,17 +17,17 @@ pub struct Side {
     /// Measured operations per second.
     pub throughput: f64,
     /// Measured median latency in microseconds.
-    pub p50_us: f64,
+    pub(crate) p50_us: f64,
     /// The role of the busiest node.
     pub busiest: String,
     /// Its CPU time, microseconds per operation of the whole deployment.
-    pub busiest_cpu_us: f64,
+    pub(crate) busiest_cpu_us: f64,
     /// The operations per second that the busiest node would sustain on its own CPU.
     pub allowed: f64,
     /// The messages and requests that the busiest node receives per tick.
-    pub busiest_batch: f64,
+    pub(crate) busiest_batch: f64,
     /// CPU time of all nodes together, microseconds per operation.
-    pub total_cpu_us: f64,
+    pub(crate) total_cpu_us: f64,
     /// Operations that failed or have an unknown outcome, in all rounds.
     pub failed: u64,
     /// Every role.
@@ -36,7 +36,7 @@ pub struct Side {
 
 /// One role's CPU time and batch size.
 #[derive(Clone, Debug, Serialize)]
-pub struct RoleFigures {
+pub(crate) struct RoleFigures {
     /// The role.
     pub role: String,
     /// How many nodes it has.
@@ -44,7 +44,7 @@ pub struct RoleFigures {
     /// CPU time of all its nodes, microseconds per operation.
     pub cpu_us: f64,
     /// CPU time of its busiest node, microseconds per operation.
-    pub busiest_cpu_us: f64,
+    pub(crate) busiest_cpu_us: f64,
     /// The messages and requests that its busiest node receives per tick.
     pub batch: f64,
 }
@@ -59,7 +59,7 @@ pub struct Comparison {
     /// The ratio of measured throughputs, scaled to original.
     pub throughput: f64,
     /// The ratio of the total CPU times, scaled to original.
-    pub total_cpu: f64,
+    pub(crate) total_cpu: f64,
 }
 
 /// Messages and requests per macro-step. Deferred ticks take no new input, so they are not counted.

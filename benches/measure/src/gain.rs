@@ -107,7 +107,7 @@ impl Gain {
     }
 
     /// At which loads the deployment is slower than the original.
-    pub fn slower(&self, original: &Gain) -> Slower {
+    pub(crate) fn slower(&self, original: &Gain) -> Slower {
         let ratio = |load: &Load| Some((load.clients as f64, self.ratio_at(original, load.clients)?));
         // Past its peak a deployment is overloaded, and the ratio says nothing about the plan.
         let rising = self.curve.iter().filter(|load| load.clients <= self.best().clients);
@@ -206,7 +206,7 @@ impl Gain {
 
 /// The loads at which a scaled protocol is slower than its original.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Slower {
+pub(crate) enum Slower {
     /// At none that was measured.
     Never,
     /// With fewer clients than about this number.

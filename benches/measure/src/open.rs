@@ -17,7 +17,7 @@ const RATE_DURATION: Duration = Duration::from_secs(10);
 
 /// The results of one arrival rate.
 #[derive(Clone, Debug)]
-pub struct Arrivals {
+pub(crate) struct Arrivals {
     /// The offered load, in operations per second.
     pub rate: NonZeroU32,
     /// The completed operations per second, until the last completion.
@@ -27,12 +27,12 @@ pub struct Arrivals {
     /// The number of failed operations.
     pub failed: u64,
     /// The error of the first failure.
-    pub first_error: Option<String>,
+    pub(crate) first_error: Option<String>,
 }
 
 impl Arrivals {
     /// Whether operations arrived faster than they completed.
-    pub fn overloaded(&self) -> bool {
+    pub(crate) fn overloaded(&self) -> bool {
         // The time includes the wait for the last operations in flight, so a slightly lower rate is normal.
         self.throughput < 0.95 * f64::from(self.rate.get())
     }
@@ -60,7 +60,7 @@ impl Display for Arrivals {
 
 /// Starts `rate` operations per second for `time`, and waits for all of them. `operation(n)` is the n-th operation,
 /// from 0.
-pub async fn open_loop<O, E>(
+pub(crate) async fn open_loop<O, E>(
     rate: NonZeroU32,
     time: Duration,
     mut operation: impl FnMut(u64) -> O,
@@ -122,7 +122,7 @@ where
 
 /// Why a [`curve`] was not measured or drawn.
 #[derive(Debug, thiserror::Error)]
-pub enum CurveError {
+pub(crate) enum CurveError {
     /// A rate is not a positive integer.
     #[error(transparent)]
     Rate(#[from] ParseIntError),

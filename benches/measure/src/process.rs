@@ -29,15 +29,15 @@ pub struct Usage {
     /// Time on a CPU, in nanoseconds.
     pub cpu_ns: u64,
     /// CPU time in user mode, in clock ticks.
-    pub user_ticks: u64,
+    pub(crate) user_ticks: u64,
     /// CPU time in the kernel, in clock ticks.
-    pub system_ticks: u64,
+    pub(crate) system_ticks: u64,
     /// Voluntary context switches: the process slept and was woken.
-    pub wakeups: u64,
+    pub(crate) wakeups: u64,
     /// Involuntary context switches: the process was preempted.
-    pub preemptions: u64,
+    pub(crate) preemptions: u64,
     /// Resident memory in KiB: a level, not a difference.
-    pub rss_kib: u64,
+    pub(crate) rss_kib: u64,
 }
 
 impl Usage {
@@ -66,7 +66,7 @@ impl Usage {
     }
 
     /// The fraction of the CPU time that was spent in user mode, estimated from the tick counters.
-    pub fn user_share(&self) -> f64 {
+    pub(crate) fn user_share(&self) -> f64 {
         let ticks = self.user_ticks + self.system_ticks;
         if ticks == 0 { 0.5 } else { self.user_ticks as f64 / ticks as f64 }
     }

@@ -18,10 +18,10 @@ pub struct Recorder {
     /// The length of the measured interval.
     pub duration: Duration,
     /// Ends the run early after this many operations.
-    pub max_operations: Option<u64>,
+    pub(crate) max_operations: Option<u64>,
     /// Whether the measured interval is extended to a whole number of operations per client. Responses come in waves,
     /// and a part of a long wave would distort the throughput.
-    pub whole_waves: bool,
+    pub(crate) whole_waves: bool,
     /// Called about ten times per second with the run's progress, from 0 to 1.
     pub progress: Option<fn(f64)>,
     nodes: Vec<NodeProcess>,

@@ -28,9 +28,9 @@ pub struct Measurement {
     /// Every node.
     pub nodes: Vec<NodeFigures>,
     /// CPU time of the load generator, microseconds per operation.
-    pub client_cpu_us: f64,
+    pub(crate) client_cpu_us: f64,
     /// Voluntary context switches of all nodes and the load generator, per operation.
-    pub wakeups: f64,
+    pub(crate) wakeups: f64,
     /// The node with the most CPU time per operation.
     pub busiest: Option<String>,
     /// Throughput that the busiest node would allow on a CPU of its own, operations per second.
@@ -40,17 +40,17 @@ pub struct Measurement {
 /// Percentiles in microseconds.
 #[derive(Clone, Copy, Default, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names say it")]
-pub struct Latency {
+pub(crate) struct Latency {
     pub mean: f64,
     pub p50: f64,
     pub p99: f64,
-    pub p999: f64,
+    pub(crate) p999: f64,
     pub max: f64,
 }
 
 /// One node's figures, per operation unless stated otherwise.
 #[derive(Clone, Debug, Serialize)]
-pub struct NodeFigures {
+pub(crate) struct NodeFigures {
     /// The node.
     pub name: String,
     /// Its process.
@@ -58,21 +58,21 @@ pub struct NodeFigures {
     /// CPU time in microseconds.
     pub cpu_us: f64,
     /// Part of it in user mode (apportioned by 10 ms ticks).
-    pub user_us: f64,
+    pub(crate) user_us: f64,
     /// Part of it in the kernel.
-    pub system_us: f64,
+    pub(crate) system_us: f64,
     /// Voluntary context switches.
-    pub wakeups: f64,
+    pub(crate) wakeups: f64,
     /// Involuntary context switches.
-    pub preemptions: f64,
+    pub(crate) preemptions: f64,
     /// Share of one CPU that it used, 0 to 1 (more with several threads).
     pub load: f64,
     /// Resident memory at the end, in MiB.
-    pub rss_mib: f64,
+    pub(crate) rss_mib: f64,
     /// Operations per tick, if the target counts ticks.
     pub batch: Option<f64>,
     /// CPU time per tick in microseconds, if the target counts ticks.
-    pub tick_us: Option<f64>,
+    pub(crate) tick_us: Option<f64>,
     /// The target's other counters.
     pub counters: BTreeMap<String, f64>,
 }
@@ -146,7 +146,7 @@ impl Measurement {
     }
 
     /// CPU time of the busiest node, microseconds per operation.
-    pub fn busiest_cpu_us(&self) -> f64 {
+    pub(crate) fn busiest_cpu_us(&self) -> f64 {
         self.nodes.iter().map(|n| n.cpu_us).fold(0.0, f64::max)
     }
 }
@@ -162,7 +162,11 @@ pub struct Report {
 
 impl Report {
     /// The runs of a target with a number of clients.
-    pub fn runs_of<'a>(&'a self, target: &'a str, clients: usize) -> impl Iterator<Item = &'a Measurement> {
+    pub(crate) fn runs_of<'a>(
+        &'a self,
+        target: &'a str,
+        clients: usize,
+    ) -> impl Iterator<Item = &'a Measurement> {
         self.runs.iter().filter(move |m| m.target == target && m.clients == clients)
     }
 

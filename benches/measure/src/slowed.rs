@@ -34,7 +34,7 @@ pub struct Run {
 
 impl Run {
     /// Whether the machine was so busy that the run must be repeated with a higher factor.
-    pub fn is_overloaded(&self) -> bool {
+    pub(crate) fn is_overloaded(&self) -> bool {
         self.busy > MAX_UTILISATION
     }
 }

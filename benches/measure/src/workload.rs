@@ -30,7 +30,7 @@ pub struct Shape {
     /// The seed of the random number generator.
     pub seed: u64,
     /// Whether the n-th request takes the n-th key, instead of a random one.
-    pub in_order: bool,
+    pub(crate) in_order: bool,
 }
 
 impl Default for Shape {
@@ -52,7 +52,7 @@ pub struct Share {
 
 /// Why a workload cannot be built.
 #[derive(Debug, thiserror::Error)]
-pub enum WorkloadError {
+pub(crate) enum WorkloadError {
     /// The protocol takes no requests.
     #[error("the protocol takes no requests")]
     NoRequests,
@@ -86,7 +86,7 @@ pub enum WorkloadError {
 
 /// Why the values of an argument do not fit its type.
 #[derive(Debug, thiserror::Error)]
-pub enum ArgumentError {
+pub(crate) enum ArgumentError {
     /// A constant cannot be parsed.
     #[error("{0}: {1}")]
     Constant(String, #[source] TextError),
@@ -97,7 +97,7 @@ pub enum ArgumentError {
 
 /// One prepared request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Prepared {
+pub(crate) struct Prepared {
     /// Its tag.
     pub tag: u16,
     /// Encoded arguments.

@@ -18,7 +18,7 @@ use types::is_integer;
 use uses::Uses;
 
 /// Returns the storage of each relation and, for each shared map, the tables stored in it.
-pub fn choose_storage(
+pub(crate) fn choose_storage(
     protocol: &ir::Protocol,
     plan: &RolePlan,
     uses: &Uses<'_>,

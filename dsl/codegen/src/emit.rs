@@ -19,7 +19,7 @@ mod joint;
 mod leaves;
 mod node;
 mod pipeline;
-pub mod probes;
+pub(crate) mod probes;
 mod routing;
 mod shared;
 mod sole;
@@ -103,7 +103,7 @@ pub fn module(
 
 /// Generates a stub for a protocol that has errors. The stub declares the public names, so that code which uses them
 /// causes no follow-on errors. `roles` pairs each role with the role that it is a part of, if any.
-pub fn stub(name: &str, roles: &[(String, Option<String>)], options: &Options) -> TokenStream {
+pub(crate) fn stub(name: &str, roles: &[(String, Option<String>)], options: &Options) -> TokenStream {
     let core = &options.core;
     let name = ident(name);
     let addresses = roles.iter().enumerate().map(|(i, (role, whole))| {

@@ -14,7 +14,6 @@ mod emit;
 mod entry;
 mod tokens;
 
-pub use emit::stub;
 pub use entry::{generate, protocol};
 
 use proc_macro2::TokenStream;

@@ -17,32 +17,32 @@ pub fn slot(slot: Slot) -> Ident {
 }
 
 /// The type of a variable, if it is certain enough to be annotated.
-pub fn annotated_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
+pub(crate) fn annotated_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
     vars.get(slot.index()).filter(|var| var.sure)?.ty.as_ref().map(|ty| ty.stream())
 }
 
 /// The span at which errors about a slot are reported.
-pub fn slot_span(vars: &[Variable], slot: Slot) -> Span {
+pub(crate) fn slot_span(vars: &[Variable], slot: Slot) -> Span {
     vars.get(slot.index()).map_or_else(Span::call_site, |v| v.place.0)
 }
 
 /// The name of a role's generated struct.
-pub fn struct_name(role: usize) -> Ident {
+pub(crate) fn struct_name(role: usize) -> Ident {
     format_ident!("__Role{role}")
 }
 
 /// The field that holds an event's rows.
-pub fn event_field(ix: RelIx) -> Ident {
+pub(crate) fn event_field(ix: RelIx) -> Ident {
     format_ident!("__e{}", ix.0)
 }
 
 /// The field that holds an input's next rows.
-pub fn inbox_field(ix: RelIx) -> Ident {
+pub(crate) fn inbox_field(ix: RelIx) -> Ident {
     format_ident!("__in{}", ix.0)
 }
 
 /// The field that holds the chains of an event's index.
-pub fn chain_field(ix: RelIx, index: IndexIx) -> Ident {
+pub(crate) fn chain_field(ix: RelIx, index: IndexIx) -> Ident {
     format_ident!("__e{}_{}", ix.0, index.0)
 }
 
@@ -52,7 +52,7 @@ pub fn field(kind: &str, ix: RelIx) -> Ident {
 }
 
 /// A reference to a field of a tuple.
-pub fn field_ref(name: &Ident, position: usize) -> TokenStream {
+pub(crate) fn field_ref(name: &Ident, position: usize) -> TokenStream {
     let position = syn::Index::from(position);
     quote!(&#name.#position)
 }
@@ -82,7 +82,7 @@ pub fn begin(tokens: &TokenStream) -> Span {
 }
 
 /// The span of a type's name, without its path and generic arguments.
-pub fn name_of(ty: &TokenStream) -> Span {
+pub(crate) fn name_of(ty: &TokenStream) -> Span {
     let here = Span::call_site();
     let path = ty.clone().into_iter().take_while(|t| !matches!(t, TokenTree::Punct(p) if p.as_char() == '<'));
     let names = path.filter(|t| matches!(t, TokenTree::Ident(_)));
@@ -90,7 +90,7 @@ pub fn name_of(ty: &TokenStream) -> Span {
 }
 
 /// Gives all `tokens` the span `span`, so that errors in them point at the user's code.
-pub fn blamed(tokens: TokenStream, span: Span) -> TokenStream {
+pub(crate) fn blamed(tokens: TokenStream, span: Span) -> TokenStream {
     tokens
         .into_iter()
         .map(|token| match token {

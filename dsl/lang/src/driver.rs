@@ -37,7 +37,7 @@ pub fn parse_protocol(tokens: TokenStream) -> Outcome {
 }
 
 /// Like [`parse_protocol`], and loads module files through `files`.
-pub fn parse_protocol_with(tokens: TokenStream, files: Files) -> Outcome {
+pub(crate) fn parse_protocol_with(tokens: TokenStream, files: Files) -> Outcome {
     parse(tokens, files, true)
 }
 

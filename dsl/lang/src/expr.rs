@@ -59,7 +59,7 @@ pub fn call(pattern: &syn::Pat) -> Option<Ident> {
 }
 
 /// The span of a string literal nested in a pattern. Rust types it as `&str`, which is not a column type.
-pub fn inner_text(pattern: &syn::Pat) -> Option<proc_macro2::Span> {
+pub(crate) fn inner_text(pattern: &syn::Pat) -> Option<proc_macro2::Span> {
     struct Texts(Option<proc_macro2::Span>);
     impl<'a> Visit<'a> for Texts {
         fn visit_lit_str(&mut self, text: &'a syn::LitStr) {

@@ -9,9 +9,9 @@ mod roles;
 mod totals;
 
 pub use carried::carried_tables;
-pub use copies::{DurableCopy, durable_copies};
+pub use copies::durable_copies;
 pub use roles::{RoleFacts, has_sessions, request_numbers_are_timestamps};
-pub use totals::{DurableTotal, durable_totals};
+pub use totals::durable_totals;
 
 use crate::ir::{Expr, Head, Literal, Pattern, Protocol, RelId, Rule, Tokens};
 

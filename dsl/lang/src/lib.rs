@@ -57,6 +57,6 @@ pub mod fmt;
 #[doc(hidden)]
 pub mod plan;
 
-pub use driver::{Outcome, parse_protocol, parse_protocol_with, parse_str, reparse, with_modules};
+pub use driver::{Outcome, parse_protocol, parse_str, reparse, with_modules};
 pub use file::{parse_file, parse_file_with};
 pub use syntax::Files;

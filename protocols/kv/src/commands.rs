@@ -46,7 +46,7 @@ impl Op {
     }
     /// The command that does what an `EVAL` with these arguments does, given its key and argument. These are the two
     /// scripts with which django-redis increments.
-    pub fn of_script(args: &[&[u8]]) -> Option<Op> {
+    pub(crate) fn of_script(args: &[&[u8]]) -> Option<Op> {
         const INCREMENT: &str = "returnredis.call('INCRBY',KEYS[1],ARGV[1])";
         let [script, b"1", _, _] = args else { return None };
         let script = String::from_iter(std::str::from_utf8(script).ok()?.split_whitespace());
@@ -125,7 +125,7 @@ impl Op {
     /// Whether repeating the command can produce a long reply each time, so that the limit on reply size applies.
     /// `SPOP` can, if the set is copied again each time. `Versions` is exempt: its reply is shorter than its request,
     /// and the RESP proxy would parse an error as version numbers.
-    pub fn has_unbounded_reply(self) -> bool {
+    pub(crate) fn has_unbounded_reply(self) -> bool {
         (self.reads() && self != Op::Versions)
             || matches!(self, Op::GetEx | Op::SPop | Op::SPopByHash | Op::SRandMember | Op::RandomKey)
     }
@@ -141,7 +141,7 @@ impl Op {
         args.iter().skip(first).take(most).step_by(step).copied()
     }
     /// Checks the size limits for the keys that the command may write, and for its other arguments.
-    pub fn check_size(self, args: &[&[u8]]) -> Result<(), &'static str> {
+    pub(crate) fn check_size(self, args: &[&[u8]]) -> Result<(), &'static str> {
         let all: usize = args.iter().map(|arg| arg.len()).sum();
         // The sum may be longer than the increment, and a restore must fit the sum and its field into one request.
         let sum = if matches!(self, Op::HIncrBy | Op::HIncrByFloat) { KEY_BYTES } else { 0 };

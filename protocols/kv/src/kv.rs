@@ -203,7 +203,7 @@ pub(crate) const NO_COPY: &str = "TRYAGAIN no replica within reach has the copy 
 const MALFORMED: &str = "ERR malformed command";
 
 /// The error message for a command with too few or too many arguments.
-pub fn wrong_number(name: &str) -> String {
+pub(crate) fn wrong_number(name: &str) -> String {
     format!("ERR wrong number of arguments for '{name}' command")
 }
 

@@ -165,7 +165,7 @@ fn any_number(input: &[u8], at: &mut usize, mark: u8) -> Result<Option<i64>, Cow
 }
 
 /// Parses an integer in canonical form: no `+`, spaces or leading zeros.
-pub fn integer(text: &[u8]) -> Option<i64> {
+pub(crate) fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
         [b'0', ..] if text.len() > 1 => None,
@@ -193,7 +193,7 @@ pub(crate) fn first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// A buffer of encoded replies.
 #[derive(Debug, Default)]
-pub struct Replies {
+pub(crate) struct Replies {
     /// The replies in wire format.
     pub bytes: Vec<u8>,
     /// Whether to use RESP3, which distinguishes maps and sets from arrays, and has a single null type.
@@ -202,7 +202,7 @@ pub struct Replies {
 
 impl Replies {
     /// Whether the replies exceed the limit for one batch. Replicas hold all replies to a batch in memory.
-    pub fn is_long(&self) -> bool {
+    pub(crate) fn is_long(&self) -> bool {
         self.bytes.len() > REPLIES_BYTES
     }
     fn line(&mut self, mark: char, text: impl std::fmt::Display) {
@@ -225,7 +225,7 @@ impl Replies {
         self.bytes.extend_from_slice(b"+OK\r\n");
     }
     /// Writes a simple string.
-    pub fn simple(&mut self, word: &str) {
+    pub(crate) fn simple(&mut self, word: &str) {
         self.line('+', word);
     }
     /// Writes an error: an upper-case code, then the reason. Replaces line breaks, since `why` may contain client
@@ -234,7 +234,7 @@ impl Replies {
         self.line('-', why.replace(['\r', '\n'], " "));
     }
     /// Writes an integer.
-    pub fn int(&mut self, n: i64) {
+    pub(crate) fn int(&mut self, n: i64) {
         self.line(':', n);
     }
     /// Writes a count as an integer.
@@ -242,14 +242,14 @@ impl Replies {
         self.head(':', n);
     }
     /// Writes a bulk string.
-    pub fn bulk(&mut self, bytes: &[u8]) {
+    pub(crate) fn bulk(&mut self, bytes: &[u8]) {
         self.bytes.reserve(bytes.len() + 16);
         self.head('$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
     }
     /// Writes a bulk string, or null.
-    pub fn maybe(&mut self, bytes: Option<impl AsRef<[u8]>>) {
+    pub(crate) fn maybe(&mut self, bytes: Option<impl AsRef<[u8]>>) {
         match bytes {
             Some(bytes) => self.bulk(bytes.as_ref()),
             None => self.null(),
@@ -260,7 +260,7 @@ impl Replies {
         self.bytes.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
     /// Writes a null array.
-    pub fn null_array(&mut self) {
+    pub(crate) fn null_array(&mut self) {
         self.bytes.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"*-1\r\n" });
     }
     /// Writes the header of an array. The caller appends `len` items.

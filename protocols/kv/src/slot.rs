@@ -3,7 +3,7 @@
 use crc::{CRC_16_XMODEM, Crc};
 
 /// The number of hash slots.
-pub const SLOTS: usize = 16384;
+pub(crate) const SLOTS: usize = 16384;
 
 /// Redis Cluster's checksum, computed with a table of 256 entries.
 static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);

@@ -344,7 +344,7 @@ impl<V: Clone> Sorted<V> {
         self.insert_named(place, || Bytes::copy_from_slice(place.1), value)
     }
     /// Like [`insert`](Self::insert), but shares the name's buffer instead of copying it.
-    pub fn insert_shared(&mut self, (number, name): (u64, &Bytes), value: V) -> Option<V> {
+    pub(crate) fn insert_shared(&mut self, (number, name): (u64, &Bytes), value: V) -> Option<V> {
         self.insert_named((number, name), || name.clone(), value)
     }
     fn insert_named(&mut self, place: Place, name: impl FnOnce() -> Bytes, value: V) -> Option<V> {

@@ -19,7 +19,9 @@ pub mod client;
 mod deployment;
 pub mod disk;
 pub mod groups;
+#[doc(hidden)]
 pub mod log_sharded;
+#[doc(hidden)]
 pub mod rules;
 #[doc(hidden)]
 pub mod steps;

@@ -27,7 +27,7 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of a value in bytes, so that it fits in a request.
-pub const MAX_VALUE_BYTES: usize = 15 << 20;
+pub(crate) const MAX_VALUE_BYTES: usize = 15 << 20;
 
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,7 +92,7 @@ impl fmt::Display for Id {
 /// Text that is not a transaction ID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no transaction: they have 32 hexadecimal digits")]
-pub struct ParseIdError(String);
+pub(crate) struct ParseIdError(String);
 
 impl FromStr for Id {
     type Err = ParseIdError;
@@ -115,7 +115,7 @@ pub struct Found {
 
 /// The collector's statistics for all shims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stats {
+pub(crate) struct Stats {
     /// Number of commits that shims have announced since the collector started.
     pub commits: u64,
     /// Number of transactions in the storage.

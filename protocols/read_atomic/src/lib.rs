@@ -28,9 +28,11 @@ pub mod client;
 #[doc(hidden)]
 pub mod curves;
 mod error;
+#[doc(hidden)]
 pub mod http;
 #[doc(hidden)]
 pub mod overhead;
+#[doc(hidden)]
 pub mod service;
 pub mod storage;
 #[doc(hidden)]

@@ -85,7 +85,7 @@ pub trait Storage: Send + Sync + 'static {
 pub const OWN: &str = "anabranch/";
 
 /// The environment variable that allows storage which can lose acknowledged commits.
-pub const ALLOW_LOSSY: &str = "ANABRANCH_ALLOW_LOSSY_STORAGE";
+pub(crate) const ALLOW_LOSSY: &str = "ANABRANCH_ALLOW_LOSSY_STORAGE";
 
 /// A finding of an engine's durability check, with its message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -160,11 +160,11 @@ fn log_once(logged: &AtomicBool, why: String) -> io::Error {
 
 /// Counters of storage activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Number of versions read since the start.
     pub reads: u64,
     /// Number of those reads that the cache served.
-    pub hits: u64,
+    pub(crate) hits: u64,
     /// Number of commits currently waiting for the storage.
     pub writes: u64,
 }

@@ -103,7 +103,7 @@ impl<R> Child<R> {
 }
 
 /// An event that [`Ctx::first`] can wait for: the end of a child run, or a signal.
-pub trait Awaited: Sync {
+pub(crate) trait Awaited: Sync {
     /// The name under which the child's result or the signal's value is delivered.
     fn mail(&self) -> &str;
 }
@@ -170,7 +170,7 @@ pub(crate) struct Yielder {
 impl Yielder {
     /// Yields to the node, and returns when the step may continue. Meanwhile, other functions run and cancellation is
     /// processed.
-    pub async fn yield_turn(&self) {
+    pub(crate) async fn yield_turn(&self) {
         let may_continue =
             |cx: &mut Context<'_>| match locked(&self.state).external_step(self.name, cx.waker()) {
                 Poll::Ready(Err(_)) => Poll::Ready(()),
@@ -180,14 +180,14 @@ impl Yielder {
     }
 
     /// Like [`yield_turn`](Yielder::yield_turn), for a step that may have had its effect: cancellation must wait for its result.
-    pub async fn yield_in_flight(&self) {
+    pub(crate) async fn yield_in_flight(&self) {
         let was = std::mem::replace(&mut locked(&self.state).scope.defers_cancel, true);
         self.yield_turn().await;
         locked(&self.state).scope.defers_cancel = was;
     }
 
     /// Declares that the step is about to fail without any effect, so that cancellation may replace it.
-    pub fn fails_without_effect(&self) {
+    pub(crate) fn fails_without_effect(&self) {
         locked(&self.state).fails_between_steps = true;
     }
 }

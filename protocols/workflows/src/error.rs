@@ -41,5 +41,5 @@ pub(crate) struct KeyTypeChanged(pub Text);
 pub(crate) struct TooLarge {
     pub what: &'static str,
     pub bytes: usize,
-    pub max_bytes: usize,
+    pub(crate) max_bytes: usize,
 }

@@ -443,13 +443,13 @@ const DIFFERENT_MARK: &str = "that with another row or run, or another kind of s
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scope {
     /// Whether cancellation is deferred.
-    pub defers_cancel: bool,
+    pub(crate) defers_cancel: bool,
     /// The deadline, in milliseconds since 1970.
     pub limit: Option<u64>,
 }
 
 impl Scope {
-    pub const UNINTERRUPTED: Scope = Scope { defers_cancel: true, limit: None };
+    pub(crate) const UNINTERRUPTED: Scope = Scope { defers_cancel: true, limit: None };
 }
 
 /// A function's history and replay state, shared between its [`Ctx`] and the worker.
@@ -464,7 +464,7 @@ pub(crate) struct ReplayState {
     /// Whether this is an HTTP function. Its requests have a time limit of their own, and may span turns.
     pub is_remote: bool,
     /// Whether the failure that is about to be reported has had no effect.
-    pub fails_between_steps: bool,
+    pub(crate) fails_between_steps: bool,
     /// The node's time at the start of this turn.
     pub now: u64,
     /// Whether the function may perform one external effect in this turn.
@@ -476,7 +476,7 @@ pub(crate) struct ReplayState {
     /// Recorded steps that remain to be replayed.
     steps: VecDeque<(u64, Text, Given)>,
     /// A dropped transaction, with the rows that it still locks.
-    pub dropped_tx: Option<(Owner, Vec<Place>)>,
+    pub(crate) dropped_tx: Option<(Owner, Vec<Place>)>,
     /// The next step or the error at which the function has stopped.
     next: Option<Result<Next, String>>,
     /// Whether the function has stopped at a cancellation that it has not handled yet.
@@ -501,7 +501,7 @@ impl ReplayState {
 
     /// Takes the next recorded step's number and result, if there is one. Fails the function if that step has another
     /// name.
-    pub fn take_recorded(&mut self, name: &str) -> Option<(u64, Given)> {
+    pub(crate) fn take_recorded(&mut self, name: &str) -> Option<(u64, Given)> {
         if self.cancelled {
             return None;
         }
@@ -535,7 +535,7 @@ impl ReplayState {
     }
 
     /// Returns an external step's recorded result, or `Err` with the ID under which to perform the step now.
-    pub fn external_step(&mut self, name: &str, waker: &Waker) -> Poll<Result<(u64, Given), CallId>> {
+    pub(crate) fn external_step(&mut self, name: &str, waker: &Waker) -> Poll<Result<(u64, Given), CallId>> {
         if let Some(recorded) = self.take_recorded(&marked(name, RUN)) {
             return Poll::Ready(Ok(recorded));
         }
@@ -564,12 +564,12 @@ impl ReplayState {
     }
 
     /// Counts an external step as completed.
-    pub fn count_completed(&mut self, name: &str) {
+    pub(crate) fn count_completed(&mut self, name: &str) {
         *self.done.entry(name.into()).or_default() += 1;
     }
 
     /// Reverts the last [`count_completed`](Self::count_completed), so that the next step of this name gets the same ID.
-    pub fn uncount_completed(&mut self, name: &str) {
+    pub(crate) fn uncount_completed(&mut self, name: &str) {
         if let Some(count) = self.done.get_mut(name) {
             *count = count.saturating_sub(1);
         }
@@ -582,7 +582,7 @@ impl ReplayState {
 
     /// Fails an external step. Under a timeout, the retry must come by the deadline, so that the timeout can end the
     /// step.
-    pub fn fail_external_step(&mut self, why: String) {
+    pub(crate) fn fail_external_step(&mut self, why: String) {
         let why = if self.fails_between_steps { format!("{BETWEEN_STEPS}{why}") } else { why };
         self.next.get_or_insert(match self.scope.limit {
             Some(until) => Ok(Next::Fails(why, until)),
@@ -595,12 +595,12 @@ impl ReplayState {
     }
 
     /// Takes the pending cancellation. If this returns true, the caller must handle it.
-    pub fn take_cancelled(&mut self) -> bool {
+    pub(crate) fn take_cancelled(&mut self) -> bool {
         std::mem::take(&mut self.cancelled)
     }
 
     /// The step that releases the locks of a dropped transaction. `dropped_tx` stays set until that step has completed.
-    pub fn release_step(&self) -> Option<Step> {
+    pub(crate) fn release_step(&self) -> Option<Step> {
         let (owner, places) = self.dropped_tx.clone()?;
         Some(Step::Release(owner, places.into_iter().map(|place| (place, Write::Keep)).collect()))
     }

@@ -42,12 +42,12 @@ impl Signatures {
     }
 
     /// Whether more functions may be found later.
-    pub fn can_grow(&self) -> bool {
+    pub(crate) fn can_grow(&self) -> bool {
         !self.apps.is_empty()
     }
 
     /// Whether there are HTTP functions, and no others.
-    pub fn are_remote(&self) -> bool {
+    pub(crate) fn are_remote(&self) -> bool {
         (self.can_grow() || !self.defined.is_empty()) && self.defined.values().all(|one| one.remote.is_some())
     }
 }

@@ -315,7 +315,7 @@ pub const RUN: [char; 1] = ['o'];
 /// The mark of a `read` step.
 pub const READ: [char; 1] = ['r'];
 /// The mark of a step that records a time-dependent value.
-pub const RECORDED: [char; 1] = ['n'];
+pub(crate) const RECORDED: [char; 1] = ['n'];
 
 /// Returns a step's name without its mark.
 pub fn without_mark(name: &str) -> &str {
@@ -406,7 +406,7 @@ impl Job {
 }
 
 /// The name prefix of steps that start a child run.
-pub const BEGIN: &str = "begin ";
+pub(crate) const BEGIN: &str = "begin ";
 
 /// Whether a recorded step started a child run. A user's step with such a name is distinguished by having a value.
 pub fn begins_run(name: &str, given: &Given) -> bool {
@@ -445,7 +445,7 @@ pub fn parent(run: &str) -> Option<Text> {
 /// The name of the step that commits a transaction.
 pub const COMMIT: &str = "commit";
 /// The name of the step that aborts a transaction.
-pub const ABORT: &str = "abort";
+pub(crate) const ABORT: &str = "abort";
 
 /// Whether clients may use `key` as the key of a run or the name of a signal.
 pub fn is_valid_name(key: &str) -> bool {

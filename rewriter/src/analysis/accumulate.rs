@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How a relation grows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Growth {
+pub(crate) enum Growth {
     /// Rows are added, and never removed.
     Rows,
     /// A view that counts: its last column grows, so only tests may read it.
@@ -31,11 +31,11 @@ pub fn grows(p: &Protocol, table: RelId) -> bool {
 }
 
 /// The monotonicity analysis, with memoized results.
-pub struct Monotonicity<'s, 'p> {
+pub(crate) struct Monotonicity<'s, 'p> {
     s: &'s Sides<'p>,
     known: BTreeMap<RelId, Result<Growth, Violation>>,
     /// Deletions that only remove rows which can no longer matter.
-    pub harmless: BTreeSet<RuleId>,
+    pub(crate) harmless: BTreeSet<RuleId>,
     /// Views whose rows each appear once, and disappear when they are answered.
     pub answers: BTreeSet<RelId>,
     /// Why other deletions are not harmless.
@@ -344,7 +344,7 @@ impl<'s, 'p> Monotonicity<'s, 'p> {
 
 /// Whether a view satisfies its key, if it has one, for any contents of the relations that it reads. Otherwise the key
 /// may be violated in a state that the original never reaches.
-pub fn keeps_key(p: &anabranch_lang::ir::Protocol, view: RelId) -> bool {
+pub(crate) fn keeps_key(p: &anabranch_lang::ir::Protocol, view: RelId) -> bool {
     let Some(key) = p.relation(view).key else { return true };
     let width = p.relation(view).columns.len();
     let fixed = |id: RuleId| Keys::of(p).rule(&p.rules[id.index()]).head(&Vec::from_iter(0..key), Span::Tick);

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const TRIES: usize = 64;
 
 /// The key column of each message and request, and of each state relation that has one.
-pub type KeyColumns = BTreeMap<RelId, usize>;
+pub(crate) type KeyColumns = BTreeMap<RelId, usize>;
 
 /// The keys that divide a protocol, or the reason why none does.
 pub fn apart(p: &Protocol) -> Result<KeyColumns, Violation> {

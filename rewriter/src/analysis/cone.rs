@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// The rules and relations of the downstream side that depend on crossing facts.
 #[derive(Clone, Debug, Default)]
-pub struct Cone {
+pub(crate) struct Cone {
     /// Relations that cross or depend on crossing facts, including timers whose rows do.
     pub relations: BTreeSet<RelId>,
     /// Rules that read one of these relations, except the rules in `timed`.
@@ -66,7 +66,7 @@ impl Cone {
 }
 
 /// The timer that is a rule's only event, if any.
-pub fn timer_of(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
+pub(crate) fn timer_of(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
     let reads = s.reads(id);
     let mut events = reads.iter().filter(|m| m.drives(s.p));
     let first = events.next()?;
@@ -82,7 +82,12 @@ pub fn down(s: &Sides<'_>) -> Side {
 
 /// A `forget` rule may run late, but not early. Checks that it does not depend on the absence of facts that may be in
 /// flight.
-pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str) -> Result<(), Violation> {
+pub(crate) fn forgets_early(
+    s: &Sides<'_>,
+    cone: &Cone,
+    id: RuleId,
+    item: &'static str,
+) -> Result<(), Violation> {
     let drives = |literal: &&Literal| {
         super::walk::body_mentions(std::slice::from_ref(*literal)).iter().any(|m| m.drives(s.p))
     };

@@ -24,7 +24,7 @@ use anabranch_lang::ir::{Head, Literal, Pattern, Place, RelId, RelationKind, Rul
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For one key column: its index in each relation that the cone's rules read or write locally, echoes included.
-pub type KeyPositions = BTreeMap<RelId, usize>;
+pub(crate) type KeyPositions = BTreeMap<RelId, usize>;
 
 /// A relation as an atom or a head names it. `args` has the variable in each column, or `None` for any other term.
 struct Occurrence {
@@ -35,7 +35,7 @@ struct Occurrence {
 
 /// The rules that must preserve the key: those of the cone, and those that write its relations, which could otherwise
 /// change a key's state before its fact has crossed. `forget` rules are exempt.
-pub fn key_preserving_rules(s: &Sides<'_>, cone: &Cone) -> Vec<RuleId> {
+pub(crate) fn key_preserving_rules(s: &Sides<'_>, cone: &Cone) -> Vec<RuleId> {
     let forgets = |id: &RuleId| matches!(s.rule(*id).head, Head::Delete { forget: true, .. });
     let writes = |id: &RuleId| local_head(s.p, s.rule(*id)).is_some_and(|h| cone.relations.contains(&h));
     let inside = |id: &RuleId| cone.rules.contains(id) || cone.timed.contains(id) || writes(id);
@@ -47,7 +47,7 @@ pub fn key_preserving_rules(s: &Sides<'_>, cone: &Cone) -> Vec<RuleId> {
 ///
 /// If a rule has one relation whose position is known, the variable there is the key. The rule's other relations must
 /// have the same variable, which gives their positions.
-pub fn key_positions(
+pub(crate) fn key_positions(
     s: &Sides<'_>,
     cone: &Cone,
     event: RelId,
@@ -141,7 +141,7 @@ fn check_reads(
 }
 
 /// Finds a relation that has the key column after its `=>`. Facts with two values of the key could conflict there.
-pub fn key_collision(s: &Sides<'_>, event: RelId, positions: &KeyPositions) -> Option<Violation> {
+pub(crate) fn key_collision(s: &Sides<'_>, event: RelId, positions: &KeyPositions) -> Option<Violation> {
     let is_outside_key = |(rel, column): &(&RelId, &usize)| {
         **rel != event && s.relation(**rel).key.is_some_and(|key| **column >= key)
     };
@@ -205,7 +205,7 @@ fn occurrences(s: &Sides<'_>, mentions: Vec<walk::Mention<'_>>) -> Vec<Occurrenc
 }
 
 /// The relations of the cone that may have rows for a key before its fact has crossed. Messages do not count: they must be echoes.
-pub fn active_before_crossing(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
+pub(crate) fn active_before_crossing(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
     let mut found = BTreeSet::new();
     loop {
         // Whether a body can match only after the crossing: it needs an echo, or a row that only exists by then.
@@ -232,7 +232,7 @@ pub fn active_before_crossing(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
 
 /// Finds a rule that may run in the tick of the crossing event and defers a write, which takes a second tick. Rules that
 /// need an echo or a timer do not count, since they run in a later macro-step.
-pub fn second_tick_rule(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
+pub(crate) fn second_tick_rule(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
     let mut found = active_before_crossing(s, cone);
     found.insert(event);
     let rules = key_preserving_rules(s, cone);
@@ -257,13 +257,13 @@ pub fn second_tick_rule(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<Rule
 }
 
 /// Finds a look-up in these rules. The analysis cannot follow a look-up's key, which is an expression.
-pub fn find_lookup(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
+pub(crate) fn find_lookup(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
     let all = rules.iter().flat_map(|id| walk::mentions(s.rule(*id)));
     all.filter(|m| m.form == Form::Lookup && !s.is_static(m.rel)).map(|m| m.place).next()
 }
 
 /// Checks that a message is an echo. `keys` has the positions of each key column.
-pub fn check_echo(
+pub(crate) fn check_echo(
     s: &Sides<'_>,
     cone: &Cone,
     message: RelId,
@@ -356,7 +356,7 @@ pub fn check_echo(
 }
 
 /// Whether a rule keeps keys apart: it has no aggregate, or groups by all key columns.
-pub fn groups_by_key(s: &Sides<'_>, keys: &[KeyPositions], id: RuleId) -> bool {
+pub(crate) fn groups_by_key(s: &Sides<'_>, keys: &[KeyPositions], id: RuleId) -> bool {
     let rule = s.rule(id);
     if !walk::aggregates(rule) {
         return true;

@@ -126,7 +126,7 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Violation> {
 
 /// All parts of a role that share fate lose their disks together. So if a disk may be lost, this refuses a step that
 /// adds a part to others that already share fate.
-pub fn keeps_durable_state(before: &Protocol, after: &Protocol) -> Result<(), Violation> {
+pub(crate) fn keeps_durable_state(before: &Protocol, after: &Protocol) -> Result<(), Violation> {
     let all = || before.roles.iter().zip((0..).map(RoleId));
     let shares = |name: &str| after.roles.iter().any(|role| role.name == name && role.shares_fate);
     for (role, id) in all().filter(|(role, _)| !role.shares_fate && shares(&role.name)) {
@@ -217,7 +217,7 @@ fn is_spent(p: &Protocol, rel: RelId, timer: &Timer) -> bool {
 
 /// Whether a table is empty at the end of each macro-step, like the table of the module `turns`. While it has rows,
 /// some of them are new in a view, and a rule deletes these, which causes another tick.
-pub fn drains(p: &Protocol, table: RelId) -> bool {
+pub(crate) fn drains(p: &Protocol, table: RelId) -> bool {
     let writers = |rel: RelId| walk::writers(p, rel).into_iter().map(|id| &p.rules[id.index()]);
     let deletes = |rule: &Rule| {
         let (mut rule, mut edge) = (rule, false);

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Describes a relation whose rows may be deleted harmlessly.
 #[derive(Clone, Debug)]
-pub struct Spent {
+pub(crate) struct Spent {
     /// The table that marks rows as spent or answered.
     pub by: RelId,
     /// The columns of the relation that are the key.
@@ -28,12 +28,12 @@ pub struct Spent {
     /// The columns of `by` that hold the key, in the same order.
     pub by_key: Vec<usize>,
     /// Whether the order of a key's rows matters, because only the first row is answered.
-    pub is_order_sensitive: bool,
+    pub(crate) is_order_sensitive: bool,
 }
 
 /// All harmless deletions of a cut.
 #[derive(Clone, Debug, Default)]
-pub struct Forgetting {
+pub(crate) struct Forgetting {
     /// The rules that delete.
     pub rules: BTreeSet<RuleId>,
     /// Relations with spent rows.
@@ -47,7 +47,7 @@ pub struct Forgetting {
 }
 
 /// Classifies all deletions from relations of the cone.
-pub fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
+pub(crate) fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
     let mut out = Forgetting::default();
     let deletions: Vec<(RuleId, RelId)> = s
         .rules

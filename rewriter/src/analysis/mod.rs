@@ -10,21 +10,21 @@
 //! - [`units`]: facts that may cross in the units of a stream.
 //! - [`fate`]: the consequences of a crash of one part.
 
-pub mod accumulate;
+pub(crate) mod accumulate;
 pub mod apart;
 pub(crate) mod arguments;
-pub mod cone;
+pub(crate) mod cone;
 pub mod echo;
 pub mod fate;
 pub mod forget;
-pub mod maps;
+pub(crate) mod maps;
 pub(crate) mod rust;
 pub mod sides;
 pub mod units;
 mod violation;
-pub mod walk;
+pub(crate) mod walk;
 
-pub use cone::Cone;
+pub(crate) use cone::Cone;
 pub use fate::Fate;
 pub use sides::{Crossing, CrossingKind, Side, Sides, local_head};
 pub use violation::Violation;

@@ -76,17 +76,17 @@ pub struct Sides<'p> {
     /// The role's relations that are not static.
     pub relations: BTreeMap<RelId, Side>,
     /// Relations that never change: instances, variables that nothing writes, and views over these.
-    pub statics: BTreeSet<RelId>,
+    pub(crate) statics: BTreeSet<RelId>,
     /// Unread tables without a key or deletions. Each side may write its own copy.
-    pub unread: BTreeSet<RelId>,
+    pub(crate) unread: BTreeSet<RelId>,
     /// Messages, requests, timers and the like that rules of both sides read.
     pub shared: BTreeSet<RelId>,
     /// The crossings, ordered by relation.
     pub crossings: Vec<Crossing>,
     /// The part has no inputs of its own: inputs that only the part reads are received upstream, and cross too.
-    pub relayed: bool,
+    pub(crate) relayed: bool,
     /// The facts that cross in one tick form one unit of an `ordered` stream.
-    pub streamed: bool,
+    pub(crate) streamed: bool,
 }
 
 impl<'p> Sides<'p> {
@@ -96,7 +96,7 @@ impl<'p> Sides<'p> {
     }
 
     /// Like [`Sides::of`], but facts cross in a stream, and the upstream side receives all messages and requests.
-    pub fn relayed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Violation> {
+    pub(crate) fn relayed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Violation> {
         let sides = Sides::cut(p, cut, up, true)?;
         Ok(Sides { streamed: true, ..sides })
     }
@@ -171,7 +171,7 @@ impl<'p> Sides<'p> {
         &self.p.rules[id.index()]
     }
     /// The rules of one side.
-    pub fn rules_on(&self, side: Side) -> impl Iterator<Item = RuleId> {
+    pub(crate) fn rules_on(&self, side: Side) -> impl Iterator<Item = RuleId> {
         self.rules.iter().filter(move |(_, s)| **s == side).map(|(id, _)| *id)
     }
     /// The side of a relation; `None` for static relations and those of other roles.
@@ -179,11 +179,11 @@ impl<'p> Sides<'p> {
         if self.statics.contains(&rel) { None } else { self.relations.get(&rel).copied() }
     }
     /// Whether a relation never changes.
-    pub fn is_static(&self, rel: RelId) -> bool {
+    pub(crate) fn is_static(&self, rel: RelId) -> bool {
         self.statics.contains(&rel)
     }
     /// A rule of the role that derives a relation.
-    pub fn written_at(&self, rel: RelId) -> Option<RuleId> {
+    pub(crate) fn written_at(&self, rel: RelId) -> Option<RuleId> {
         self.rules.keys().copied().find(|id| local_head(self.p, self.rule(*id)) == Some(rel))
     }
     /// The non-static relations that a rule reads.
@@ -191,7 +191,7 @@ impl<'p> Sides<'p> {
         self.moving(walk::mentions(self.rule(id)))
     }
     /// The non-static relations that the rows of a timer read.
-    pub fn timer_reads(&self, timer: RelId) -> Vec<Mention<'p>> {
+    pub(crate) fn timer_reads(&self, timer: RelId) -> Vec<Mention<'p>> {
         self.moving(walk::timer_mentions(self.p, timer))
     }
     fn moving(&self, all: Vec<Mention<'p>>) -> Vec<Mention<'p>> {
@@ -203,7 +203,7 @@ impl<'p> Sides<'p> {
     }
 
     /// The first relation and the text of a `new (..)` whose relations are all on the other side.
-    pub fn crossing_join(&self, literal: &Literal, side: Side) -> Option<(RelId, String)> {
+    pub(crate) fn crossing_join(&self, literal: &Literal, side: Side) -> Option<(RelId, String)> {
         let Literal::NewJoin(body, _) = literal else { return None };
         let inside = self.moving(walk::body_mentions(std::slice::from_ref(literal)));
         let foreign = |rel: RelId| self.side(rel).is_some_and(|s| s != side);
@@ -339,7 +339,7 @@ impl<'p> Sides<'p> {
 
 /// The form in which a mention of the other side's relation crosses. Does not cover a `new (..)` that crosses as a
 /// whole.
-pub fn crossing_kind(p: &Protocol, m: &Mention<'_>) -> CrossingKind {
+pub(crate) fn crossing_kind(p: &Protocol, m: &Mention<'_>) -> CrossingKind {
     if p.relation(m.rel).is_event() {
         return CrossingKind::Event;
     }
@@ -422,7 +422,7 @@ fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>
 }
 
 /// Relations that never change.
-pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
+pub(crate) fn statics(p: &Protocol) -> BTreeSet<RelId> {
     let mut out = BTreeSet::new();
     let all: Vec<RelId> = (0..p.relations.len()).map(|i| RelId(i as u32)).collect();
     for rel in &all {
@@ -494,14 +494,14 @@ fn without_input(p: &Protocol, mut out: BTreeSet<RelId>, some: impl Fn(RelId) ->
 }
 
 /// The relation that a rule writes, if the rule has no event and needs only rows of `initial`.
-pub fn derived_without_input(p: &Protocol, rule: &Rule, initial: &BTreeSet<RelId>) -> Option<RelId> {
+pub(crate) fn derived_without_input(p: &Protocol, rule: &Rule, initial: &BTreeSet<RelId>) -> Option<RelId> {
     let Head::Now { rel, .. } = &rule.head else { return None };
     walk::mentions(rule).iter().all(|m| !m.drives(p) && m.may_hold(initial)).then_some(*rel)
 }
 
 /// Relations that may change in a node's first tick without any input: tables with [`derived_without_input`] rules, and relations
 /// derived from them without an event.
-pub fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
+pub(crate) fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
     let mut out = BTreeSet::new();
     loop {
         let more = p.rules.iter().find_map(|rule| {
@@ -517,7 +517,7 @@ pub fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
 }
 
 /// Whether the inputs of a tick can only add matches of a rule in that tick.
-pub fn only_gains_matches(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool {
+pub(crate) fn only_gains_matches(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool {
     let (mut open, mut seen) = (vec![rule], BTreeSet::new());
     while let Some(rule) = open.pop() {
         for m in walk::mentions(rule).iter().filter(|m| !statics.contains(&m.rel)) {

@@ -9,7 +9,7 @@ use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RoleId, R
 use std::collections::BTreeSet;
 
 /// Refuses state that crosses, which units do not carry.
-pub fn levels(s: &Sides<'_>, help: &str) -> Result<(), Violation> {
+pub(crate) fn levels(s: &Sides<'_>, help: &str) -> Result<(), Violation> {
     match s.crossings.iter().find(|c| c.kind == CrossingKind::Level) {
         None => Ok(()),
         Some(c) => {
@@ -32,7 +32,7 @@ pub fn streams(s: &Sides<'_>, id: RuleId, help: &str) -> Result<(), Violation> {
 }
 
 /// The relation that a rule writes, if it survives a restart. A `logged` message counts too.
-pub fn durable_head(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
+pub(crate) fn durable_head(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
     if let Head::Send { rel, .. } = s.rule(id).head {
         return Some(rel).filter(|rel| s.relation(*rel).delivery.logged);
     }
@@ -44,7 +44,7 @@ pub fn durable_head(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
 }
 
 /// Whether a rule takes effect at once and has one of these events.
-pub fn driven(p: &Protocol, events: &BTreeSet<RelId>, id: RuleId) -> bool {
+pub(crate) fn driven(p: &Protocol, events: &BTreeSet<RelId>, id: RuleId) -> bool {
     let rule = &p.rules[id.index()];
     matches!(rule.head, Head::Now { .. })
         && walk::mentions(rule).iter().any(|m| m.drives(p) && events.contains(&m.rel))
@@ -52,7 +52,7 @@ pub fn driven(p: &Protocol, events: &BTreeSet<RelId>, id: RuleId) -> bool {
 
 /// Events that hold only in the first tick of a macro-step: inputs, timers, and events whose rules all satisfy `right`,
 /// given the events found so far.
-pub fn first_tick(
+pub(crate) fn first_tick(
     p: &Protocol,
     role: RoleId,
     right: impl Fn(&BTreeSet<RelId>, RuleId) -> bool,
@@ -81,14 +81,14 @@ pub fn first_tick(
 }
 
 /// The events of [`first_tick`], including those derived from edges.
-pub fn first_events(s: &Sides<'_>) -> BTreeSet<RelId> {
+pub(crate) fn first_events(s: &Sides<'_>) -> BTreeSet<RelId> {
     first_tick(s.p, s.role, |events, id| {
         matches!(s.rule(id).head, Head::Now { .. }) && comes_first(s, events, id)
     })
 }
 
 /// Whether a rule is triggered by one of these first-tick events, or by an edge that only they cause.
-pub fn comes_first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool {
+pub(crate) fn comes_first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool {
     let rule = s.rule(id);
     walk::mentions(rule).iter().any(|m| m.drives(s.p) && events.contains(&m.rel))
         || rule.body.iter().any(|l| first_edge(s, events, id, std::slice::from_ref(l)))
@@ -96,7 +96,7 @@ pub fn comes_first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool 
 
 /// Whether an edge can fire only in the first tick of a macro-step. The relations that it reads must grow only in first
 /// ticks. Deletions do not matter, since they cannot make a monotone condition true.
-pub fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: &[Literal]) -> bool {
+pub(crate) fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: &[Literal]) -> bool {
     let mut growing = Monotonicity::new(s);
     growing.harmless =
         s.rules.keys().copied().filter(|id| matches!(s.rule(*id).head, Head::Delete { .. })).collect();

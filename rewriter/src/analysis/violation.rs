@@ -49,7 +49,7 @@ impl Violation {
         self
     }
     /// Attributes the failure to another item.
-    pub fn under(mut self, item: &'static str) -> Violation {
+    pub(crate) fn under(mut self, item: &'static str) -> Violation {
         self.item = item;
         self
     }

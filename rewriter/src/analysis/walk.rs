@@ -19,18 +19,18 @@ pub fn aggregate(expr: &Expr) -> Option<&Aggregate> {
 }
 
 /// Whether a rule's head aggregates.
-pub fn aggregates(rule: &Rule) -> bool {
+pub(crate) fn aggregates(rule: &Rule) -> bool {
     !anabranch_lang::ir::query::aggregates(rule).is_empty()
 }
 
 /// The rules of any role that read a relation, timers excluded.
-pub fn readers(p: &Protocol, rel: RelId) -> Vec<RuleId> {
+pub(crate) fn readers(p: &Protocol, rel: RelId) -> Vec<RuleId> {
     let reads = |r: &Rule| mentions(r).iter().any(|m| m.rel == rel);
     ids(p).filter(|id| reads(&p.rules[id.index()])).collect()
 }
 
 /// The timers whose rows read a relation.
-pub fn timers_on(p: &Protocol, rel: RelId) -> Vec<RelId> {
+pub(crate) fn timers_on(p: &Protocol, rel: RelId) -> Vec<RelId> {
     let all = (0..p.relations.len()).map(|i| RelId(i as u32));
     all.filter(|t| timer_mentions(p, *t).iter().any(|m| m.rel == rel)).collect()
 }
@@ -48,7 +48,7 @@ pub fn is_driven(p: &Protocol, rule: &Rule) -> bool {
 
 /// The rules in `among` that a change of these relations triggers within its macro-step, transitively: through an event
 /// or an edge, or because they need no event.
-pub fn triggered_by(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
+pub(crate) fn triggered_by(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
     let mut out = BTreeSet::new();
     loop {
         let follows = |id: &&RuleId| {
@@ -72,7 +72,7 @@ pub fn changes(p: &Protocol, rule: &Rule) -> Vec<RelId> {
 }
 
 /// Whether an invariant or other property reads a relation.
-pub fn observed(p: &Protocol, rel: RelId) -> bool {
+pub(crate) fn observed(p: &Protocol, rel: RelId) -> bool {
     p.invariants.iter().any(|i| body_mentions(&i.body).iter().any(|m| m.rel == rel))
 }
 
@@ -82,11 +82,11 @@ pub fn ids(p: &Protocol) -> impl Iterator<Item = RuleId> + use<> {
 }
 
 /// Lets `see` replace every relation that a body names.
-pub fn rename_in(body: &mut [Literal], see: &mut dyn FnMut(&mut RelId)) {
+pub(crate) fn rename_in(body: &mut [Literal], see: &mut dyn FnMut(&mut RelId)) {
     Rename(see).body(body);
 }
 
 /// Lets `see` replace every relation that an expression looks up.
-pub fn rename_in_expr(expr: &mut Expr, see: &mut dyn FnMut(&mut RelId)) {
+pub(crate) fn rename_in_expr(expr: &mut Expr, see: &mut dyn FnMut(&mut RelId)) {
     Rename(see).expr(expr);
 }

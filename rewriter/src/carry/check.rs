@@ -20,7 +20,7 @@ pub(super) struct Visit {
 
 /// The carried tables of a role, and the inputs that use them.
 pub(super) struct Carried {
-    pub visits: Vec<Visit>,
+    pub(crate) visits: Vec<Visit>,
     /// The inputs with one key that use carried tables, each with the column of that key.
     pub waiting: BTreeMap<RelId, usize>,
     pub tables: BTreeSet<RelId>,
@@ -28,7 +28,7 @@ pub(super) struct Carried {
     pub state: BTreeSet<RelId>,
     /// The rules that fire only for inputs with two keys.
     pub rules: BTreeSet<RuleId>,
-    pub key_type: Tokens,
+    pub(crate) key_type: Tokens,
     pub is_durable: bool,
 }
 

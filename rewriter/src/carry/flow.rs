@@ -76,12 +76,12 @@ impl<'p> Flow<'p> {
     }
 
     /// Whether a relation is a table or view that can change.
-    pub fn is_state(&self, rel: RelId) -> bool {
+    pub(crate) fn is_state(&self, rel: RelId) -> bool {
         !self.p.relation(rel).is_event() && !self.statics.contains(&rel)
     }
 
     /// The column that holds the key. A view has one if each of its rows depends only on rows with the same key.
-    pub fn key_column(&self, rel: RelId) -> Option<usize> {
+    pub(crate) fn key_column(&self, rel: RelId) -> Option<usize> {
         self.key_within(rel, &[])
     }
 
@@ -119,7 +119,7 @@ impl<'p> Flow<'p> {
     }
 
     /// The accesses of all rules but those that define views.
-    pub fn accesses(&self) -> Vec<Access> {
+    pub(crate) fn accesses(&self) -> Vec<Access> {
         let mut all = Vec::new();
         for (id, rule) in self.p.rules_of(self.role) {
             let written = match &rule.head {
@@ -216,7 +216,7 @@ impl<'p> Flow<'p> {
     }
 
     /// The rules that read an input, or an event that depends on it.
-    pub fn dependent(&self, input: RelId) -> BTreeSet<RuleId> {
+    pub(crate) fn dependent(&self, input: RelId) -> BTreeSet<RuleId> {
         let (mut rules, mut events, mut open) = (BTreeSet::new(), BTreeSet::from([input]), vec![input]);
         while let Some(event) = open.pop() {
             for id in walk::readers(self.p, event) {
@@ -229,7 +229,7 @@ impl<'p> Flow<'p> {
     }
 
     /// The rules that cannot fire without one of these inputs.
-    pub fn needing(&self, mut events: BTreeSet<RelId>) -> BTreeSet<RuleId> {
+    pub(crate) fn needing(&self, mut events: BTreeSet<RelId>) -> BTreeSet<RuleId> {
         loop {
             let needs = |rule: &Rule| {
                 nested_literals(&rule.body)

@@ -40,7 +40,7 @@ use check::Carried;
 use std::collections::BTreeSet;
 
 /// The rewrite's name in precondition items and plans.
-pub const NAME: &str = "carry";
+pub(crate) const NAME: &str = "carry";
 
 /// The inputs that use rows under several keys, each with those columns.
 pub(crate) fn inputs(p: &Protocol, role: RoleId, key: &str) -> Vec<(RelId, BTreeSet<usize>)> {
@@ -121,7 +121,11 @@ fn with_all_ghosts(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Out
     justification.assumptions.extend(ghosts::unchecked(&mut out, &uses.everywhere()));
     cohash::declare(&mut out, role, &routings, shares_fate);
     let protocol = build::build(out, p, role, &carried, &installed).map_err(refuse)?;
-    Ok(Rewritten { protocol, justification: justify(p, role, &carried, &routings, justification) })
+    Ok(Rewritten {
+        protocol,
+        justification: justify(p, role, &carried, &routings, justification),
+        queued_inputs: Vec::new(),
+    })
 }
 
 /// Extends what co-hashing has established.

@@ -22,7 +22,7 @@ type Choices = Vec<(usize, usize)>;
 #[derive(Default)]
 pub(crate) struct Proposal {
     /// With constants as the rules spell them, which the checks compare.
-    pub routings: Routings,
+    pub(crate) routings: Routings,
     /// As they are written into the result, where a constant needs the type of its column.
     pub typed: Routings,
 }

@@ -16,7 +16,7 @@ pub(super) struct Source<'p> {
     pub relation: &'p Relation,
     pub routing: Expr,
     /// Its routing with types, if it needs any.
-    pub retyped: Option<Expr>,
+    pub(crate) retyped: Option<Expr>,
     /// The terms of its columns in the rule, and of its routing.
     pub columns: Vec<(&'p str, Term)>,
     pub key: Term,
@@ -24,7 +24,7 @@ pub(super) struct Source<'p> {
 
 impl Source<'_> {
     /// How to write a routing over the columns `names` that has the value of the key. `None` if a constant's type is unknown.
-    pub fn spell(
+    pub(crate) fn spell(
         &self,
         p: &Protocol,
         closure: &Closure<'_>,

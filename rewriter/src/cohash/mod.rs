@@ -49,7 +49,7 @@ pub(crate) mod ordered;
 pub(crate) mod params;
 pub(crate) mod uses;
 
-pub use nearest_key::{NearestKey, near};
+pub use nearest_key::near;
 
 use crate::analysis::walk;
 use crate::obligations::DividedRole;
@@ -62,7 +62,7 @@ use std::collections::BTreeMap;
 use uses::Uses;
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "cohash";
+pub(crate) const NAME: &str = "cohash";
 
 /// The plan's assumptions about what the keys of a role need not share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -143,7 +143,11 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
     let shares_fate = check::lost(uses).is_some() && !uses.assume.crashes;
     let mut p = p.clone();
     justification.assumptions.extend(ghosts::unchecked(&mut p, &uses.everywhere()));
-    Ok(Rewritten { protocol: apply(&p, uses.role, &routings, shares_fate), justification })
+    Ok(Rewritten {
+        protocol: apply(&p, uses.role, &routings, shares_fate),
+        justification,
+        queued_inputs: Vec::new(),
+    })
 }
 
 /// Routings that pass the check, as they are written into the result.
@@ -241,7 +245,7 @@ pub struct Candidate {
     /// Other keys that fail for the same reason at the same place.
     pub also: Vec<String>,
     /// The routings of all relations that have one.
-    pub routings: Routings,
+    pub(crate) routings: Routings,
     /// Why the partitioning is sound, or the rule that prevents it.
     pub verdict: Result<Justification, Box<Refusal>>,
 }
@@ -256,7 +260,7 @@ pub fn find_keys(p: &Protocol, role: RoleId) -> Vec<Candidate> {
 }
 
 /// Like [`find_keys`], with the plan's assumptions.
-pub fn find_keys_assuming(p: &Protocol, role: RoleId, assume: Assume) -> Vec<Candidate> {
+pub(crate) fn find_keys_assuming(p: &Protocol, role: RoleId, assume: Assume) -> Vec<Candidate> {
     keys_of(Uses { assume, ..Uses::of(p, role) })
 }
 

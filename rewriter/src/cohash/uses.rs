@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One scope of terms: a rule, or a timer's `while`.
 pub struct Scope<'p> {
     /// Its terms and reads.
-    pub closure: Closure<'p>,
+    pub(crate) closure: Closure<'p>,
     /// The rule; `None` for a timer.
     pub rule: Option<(RuleId, &'p Rule)>,
     /// The local relation that it writes; `None` for messages, responses and empty heads.
@@ -35,7 +35,7 @@ impl Scope<'_> {
 
 /// Why a relation needs a routing.
 #[derive(Clone, Debug)]
-pub struct Need {
+pub(crate) struct Need {
     /// The reason, as a phrase: `is joined here`.
     pub why: &'static str,
     /// The source location of that use.
@@ -43,7 +43,7 @@ pub struct Need {
 }
 
 /// How a role's rules use its relations.
-pub struct Uses<'p> {
+pub(crate) struct Uses<'p> {
     /// The protocol.
     pub p: &'p Protocol,
     /// The role.
@@ -52,12 +52,12 @@ pub struct Uses<'p> {
     pub scopes: Vec<Scope<'p>>,
     /// Prefixes of rules, timers and `new (..)` that end in a call that may panic. Each prefix must be co-located by
     /// itself.
-    pub guards: Vec<Scope<'p>>,
+    pub(crate) guards: Vec<Scope<'p>>,
     /// Relations that are the same in every partition: instances, replicated tables, relations derived only from these,
     /// and tables that nothing writes.
     pub same: BTreeSet<RelId>,
     /// Relations that must have a routing, with the first reason.
-    pub needs: BTreeMap<RelId, Need>,
+    pub(crate) needs: BTreeMap<RelId, Need>,
     /// The plan's assumptions.
     pub assume: super::Assume,
 }
@@ -70,7 +70,7 @@ impl<'p> Uses<'p> {
 
     /// Like [`Uses::of`], for a protocol from which rules were removed. `known` has the dependencies of the complete
     /// protocol.
-    pub fn of_part(p: &'p Protocol, role: RoleId, known: &Dependencies) -> Uses<'p> {
+    pub(crate) fn of_part(p: &'p Protocol, role: RoleId, known: &Dependencies) -> Uses<'p> {
         let mut scopes: Vec<Scope<'p>> = p
             .rules_of(role)
             .map(|(id, rule)| Scope {
@@ -104,7 +104,7 @@ impl<'p> Uses<'p> {
     /// The reads of a scope that must be in one partition. Relations that every partition has are exempt. So are the
     /// events of a `forget` rule, unless only they determine the partition: a row that is absent in one partition may
     /// exist in another.
-    pub fn meeting<'s>(&'s self, scope: &'s Scope<'p>) -> Vec<&'s Read> {
+    pub(crate) fn meeting<'s>(&'s self, scope: &'s Scope<'p>) -> Vec<&'s Read> {
         let all = scope.closure.reads.iter().filter(|r| !self.same.contains(&r.rel));
         if scope.forgets() {
             // An event that is derived from an absence may not have happened in the original at all.

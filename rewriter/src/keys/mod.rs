@@ -87,7 +87,7 @@ pub struct Read {
     /// One term for each column.
     pub columns: Vec<Term>,
     /// Which columns are `_`.
-    pub wild: Vec<bool>,
+    pub(crate) wild: Vec<bool>,
     /// For an edge, the terms that it names. Rows that agree in these fire the edge only once.
     pub named: Option<Vec<Term>>,
     /// The source location.
@@ -96,7 +96,7 @@ pub struct Read {
 
 impl Read {
     /// Whether it drives a rule: a positive event or edge.
-    pub fn drives(&self, p: &Protocol) -> bool {
+    pub(crate) fn drives(&self, p: &Protocol) -> bool {
         self.mode == Mode::Positive && (self.version == Version::New || p.relation(self.rel).is_event())
     }
 }
@@ -118,7 +118,7 @@ pub struct Closure<'p> {
     /// Variables that an aggregated head groups by; `None` if nothing is aggregated.
     pub group: Option<Vec<Term>>,
     /// Whether the rule reads the clock.
-    pub reads_clock: bool,
+    pub(crate) reads_clock: bool,
     /// The reasons of the equations that hold in every row of a relation, as [`Closure::because`] gives them.
     pub(crate) row_equations: BTreeSet<String>,
     functions: BTreeSet<String>,
@@ -178,7 +178,7 @@ impl<'p> Closure<'p> {
     }
 
     /// The closure of a timer's `while`, with its columns as head.
-    pub fn of_timer(p: &'p Protocol, timer: RelId, known: &Dependencies) -> Closure<'p> {
+    pub(crate) fn of_timer(p: &'p Protocol, timer: RelId, known: &Dependencies) -> Closure<'p> {
         let mut c = Closure::empty(p);
         let relation = p.relation(timer);
         if let RelationKind::Timer(t) = &relation.kind {
@@ -366,7 +366,7 @@ pub(crate) fn outside_aggregates(e: &Expr) -> Vec<String> {
 }
 
 /// The aggregates of a head.
-pub fn aggregates_of(head: &Head) -> Vec<&Aggregate> {
+pub(crate) fn aggregates_of(head: &Head) -> Vec<&Aggregate> {
     fn within<'a>(e: &'a Expr, out: &mut Vec<&'a Aggregate>) {
         for hole in &e.holes {
             match hole {

@@ -10,7 +10,7 @@ pub(super) const ARGUMENT: &str = "__";
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct Node {
     pub op: Op,
-    pub children: Vec<Id>,
+    pub(crate) children: Vec<Id>,
 }
 
 /// What a node computes. A symbol is the source text of the name, path, literal or operator.
@@ -78,7 +78,7 @@ impl Op {
         }
     }
 
-    pub fn is_constant(self) -> bool {
+    pub(crate) fn is_constant(self) -> bool {
         matches!(self, Op::Constant(_))
     }
 
@@ -89,17 +89,17 @@ impl Op {
     }
 
     /// Whether it is written with a dot and without a call.
-    pub fn is_member(self) -> bool {
+    pub(crate) fn is_member(self) -> bool {
         matches!(self, Op::Field(_) | Op::Element(_) | Op::Argument(_))
     }
 
     /// Whether its value is a component of its operand.
-    pub fn is_projection(self) -> bool {
+    pub(crate) fn is_projection(self) -> bool {
         self.is_member() || matches!(self, Op::StructPart(..) | Op::ConstructorPart(..) | Op::Binding(..))
     }
 
     /// Whether its operands are the components of its value.
-    pub fn is_construction(self) -> bool {
+    pub(crate) fn is_construction(self) -> bool {
         matches!(self, Op::Tuple | Op::Constructor(_))
     }
 }

@@ -207,7 +207,7 @@ impl Closure<'_> {
     }
 
     /// A Rust expression over the given names whose value is `t`, the shortest one.
-    pub fn express_value(&self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
+    pub(crate) fn express_value(&self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
         let class = self.graph.find(t.0);
         self.may_express(class, names).then(|| self.expressions(names, using).remove(&class))?
     }

@@ -28,25 +28,25 @@ pub(crate) struct Effects<'p> {
     /// The request that it responds to. A redirection counts as a response.
     pub answers: Option<RelId>,
     /// Whether it redirects the client.
-    pub redirects: bool,
+    pub(crate) redirects: bool,
     /// Where it reads `now_ms()`, which is the same in all rules of a tick.
     pub clock: Option<Place>,
     /// Where it calls `unique()` or `random()`, which give one value per binding.
-    pub generates_value: Option<Place>,
+    pub(crate) generates_value: Option<Place>,
     /// Its `on` block, if the block's rules share values that the prefix generates.
     pub shares: Option<GroupId>,
     /// Its `on` block, if that is all-or-nothing: one of its rules has arithmetic on the prefix that may fail.
     pub whole: Option<GroupId>,
     /// The types among whose values it chooses by the tick's seed, and so in the same way as all rules of a tick.
     /// `None` stands for any type, and for numbering the body's matches.
-    pub choice_types: Vec<(Option<String>, Place)>,
+    pub(crate) choice_types: Vec<(Option<String>, Place)>,
     /// Where it numbers all bindings of the tick.
     pub numbers: Option<Place>,
     /// Where it detects a node's first tick without `start`: by `replaced`, by `new` or `old` of a row that needs no
     /// input, or by storing a fact that holds only until the first input.
     pub starts: Option<Place>,
     /// Whether it only records that the node was replaced, and no rule observes when that record appears.
-    pub records_replacement: bool,
+    pub(crate) records_replacement: bool,
 }
 
 impl<'p> Effects<'p> {
@@ -59,7 +59,7 @@ impl<'p> Effects<'p> {
     }
 
     /// Whether the rule acts once per tick, so that splitting the tick would repeat the effect.
-    pub fn is_of_tick(&self, p: &Protocol) -> bool {
+    pub(crate) fn is_of_tick(&self, p: &Protocol) -> bool {
         self.generates_value.is_some()
             || self.numbers.is_some()
             || !self.choice_types.is_empty()

@@ -93,15 +93,15 @@ pub(crate) struct DividedRole<'p> {
     pub p: &'p Protocol,
     pub role: RoleId,
     /// The effects of each rule of the protocol.
-    pub effects: Vec<Effects<'p>>,
+    pub(crate) effects: Vec<Effects<'p>>,
     /// Where each rule of the role runs.
     pub runs: BTreeMap<RuleId, Run>,
     /// Which node takes each message and request.
     pub taken: BTreeMap<RelId, Node>,
     /// Unread tables, of which each node may have its own copy.
-    pub unread: BTreeSet<RelId>,
+    pub(crate) unread: BTreeSet<RelId>,
     /// Whether partitions wait for a sequencer, at their start and during steps.
-    pub sequenced: bool,
+    pub(crate) sequenced: bool,
     /// The plan's assumptions.
     pub assume: Assume,
 }

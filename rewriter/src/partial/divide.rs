@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Where and when a rule runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Placement {
+pub(crate) enum Placement {
     /// At the sequencer. The rule reads and writes no keyed relation.
     Sequencer,
     /// In each partition, on the partition's own events, while it is not frozen.
@@ -42,30 +42,30 @@ pub enum Placement {
 }
 
 /// How a role is divided between the sequencer and the partitions.
-pub struct Division {
+pub(crate) struct Division {
     /// The relations that the sequencer holds.
-    pub at_sequencer: BTreeSet<RelId>,
+    pub(crate) at_sequencer: BTreeSet<RelId>,
     /// The first input that is keyed, but went to the sequencer because it writes the sequencer's state; and the rule
     /// that writes.
-    pub keyed_writer: Option<(RelId, Place)>,
+    pub(crate) keyed_writer: Option<(RelId, Place)>,
     /// The placement of each of the role's rules.
-    pub placements: BTreeMap<RuleId, Placement>,
+    pub(crate) placements: BTreeMap<RuleId, Placement>,
     /// The aggregates over all keys: aggregated events, totals, and the relations that are derived from totals.
-    pub aggregates: BTreeSet<RelId>,
+    pub(crate) aggregates: BTreeSet<RelId>,
     /// The totals among the `aggregates`, and the relations that depend on them.
     pub totals: Totals,
     /// The sequencer's tables and views that rules of the partitions read. Each partition keeps a copy.
-    pub copied_state: BTreeSet<RelId>,
+    pub(crate) copied_state: BTreeSet<RelId>,
     /// The sequencer's events that rules of the partitions read. Each step sends them to all partitions.
-    pub forwarded_events: BTreeSet<RelId>,
+    pub(crate) forwarded_events: BTreeSet<RelId>,
     /// The sequencer's relations that may affect the partitions, directly or through other rules.
-    pub affects_partitions: BTreeSet<RelId>,
+    pub(crate) affects_partitions: BTreeSet<RelId>,
     /// The inputs and timers among `affects_partitions`. The sequencer queues them until the next step.
-    pub queued_inputs: BTreeSet<RelId>,
+    pub(crate) queued_inputs: BTreeSet<RelId>,
     /// The routings of the partitions' relations.
-    pub routings: Routings,
+    pub(crate) routings: Routings,
     /// The routings that are written into the protocol with explicit types: see [`Proposal::typed`].
-    pub typed_routings: Routings,
+    pub(crate) typed_routings: Routings,
     /// The equations that hold in every row of a relation of the original protocol.
     pub dependencies: Dependencies,
 }
@@ -235,7 +235,7 @@ impl Division {
     }
 
     /// The role from the partitions' point of view: the sequencer's relations count as replicated.
-    pub fn as_seen_by_partitions(&self, p: &Protocol, role: RoleId) -> Protocol {
+    pub(crate) fn as_seen_by_partitions(&self, p: &Protocol, role: RoleId) -> Protocol {
         without_sequencer(p, role, &self.at_sequencer, &self.aggregates, &self.totals, &self.placements)
     }
 }

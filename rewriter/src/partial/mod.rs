@@ -60,7 +60,7 @@ use anabranch_lang::ir::{Atom, Expr, Head, Literal, Pattern, Protocol, RelId, Ro
 use divide::Division;
 
 /// The rewrite's name in precondition items.
-pub const NAME: &str = "partial";
+pub(crate) const NAME: &str = "partial";
 
 /// Partitions a role by a key, with a sequencer of the given name for the state without that key.
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
@@ -142,7 +142,8 @@ fn divided(p: &Protocol, role: RoleId, key: &str, sequencer: &str, d: Division) 
     let p = &p;
     crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
     let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, &e))?;
-    Ok(Rewritten { protocol, justification })
+    let queued_inputs = d.queued_inputs.iter().map(|input| p.relation(*input).name.clone()).collect();
+    Ok(Rewritten { protocol, justification, queued_inputs })
 }
 
 /// Like [`partial`], without checking the precondition, for tests that must detect the wrong result.

@@ -17,15 +17,15 @@ use std::collections::BTreeSet;
 
 /// The totals of a role, and the relations that depend on them.
 #[derive(Clone, Default)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// The views and variables of which each partition has a partial result.
     pub partial: BTreeSet<RelId>,
     /// The events without the key that only feed such variables. Each partition derives them from its own tick.
-    pub feeding: BTreeSet<RelId>,
+    pub(crate) feeding: BTreeSet<RelId>,
     /// The events and views that the sequencer derives from combined results.
     pub combined: BTreeSet<RelId>,
     /// The relations that trigger reading a total or clearing all keys, and so belong to the sequencer.
-    pub asking: BTreeSet<RelId>,
+    pub(crate) asking: BTreeSet<RelId>,
 }
 
 /// How a rule writes a variable.
@@ -78,7 +78,7 @@ impl Write {
 }
 
 /// The type of a variable, if it is an integer.
-pub fn integer(p: &Protocol, variable: &Relation) -> Option<String> {
+pub(crate) fn integer(p: &Protocol, variable: &Relation) -> Option<String> {
     let name = variable.columns[0].ty.stream().to_string();
     let name =
         p.aliases.iter().find(|alias| alias.name == name).map_or(name, |alias| alias.ty.stream().to_string());
@@ -130,7 +130,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// The function that combines the partial results of a variable, if each of its rules applies that operation or resets
 /// it.
-pub fn accumulated(p: &Protocol, rel: RelId) -> Option<Combination> {
+pub(crate) fn accumulated(p: &Protocol, rel: RelId) -> Option<Combination> {
     let writes = walk::writers(p, rel)
         .iter()
         .map(|id| Write::of(p, &p.rules[id.index()]))
@@ -147,7 +147,7 @@ pub fn accumulated(p: &Protocol, rel: RelId) -> Option<Combination> {
 }
 
 /// Whether a relation is a variable whose partial results are added up.
-pub fn is_sum(p: &Protocol, rel: RelId) -> bool {
+pub(crate) fn is_sum(p: &Protocol, rel: RelId) -> bool {
     accumulated(p, rel).is_some_and(|combination| !matches!(combination, Combination::Max | Combination::Min))
 }
 
@@ -159,7 +159,7 @@ pub fn initial(relation: &Relation) -> Option<&Expr> {
 
 /// The value that a partition writes to reset a sum: the new value in the first partition, and the initial value in the
 /// others.
-pub fn reset(relation: &Relation, value: &Expr) -> Expr {
+pub(crate) fn reset(relation: &Relation, value: &Expr) -> Expr {
     let (new, initial) =
         (value.tokens.stream(), initial(relation).map_or(quote!(0), |e| e.tokens.stream().clone()));
     match new.to_string() == initial.to_string() {
@@ -316,7 +316,13 @@ fn clears(p: &Protocol, rule: &Rule, routings: &Routings) -> bool {
 }
 
 /// Whether a body reads a row or an input that is in one partition only.
-pub fn is_placed(uses: &Uses<'_>, original: &Protocol, totals: &Totals, id: RuleId, depth: usize) -> bool {
+pub(crate) fn is_placed(
+    uses: &Uses<'_>,
+    original: &Protocol,
+    totals: &Totals,
+    id: RuleId,
+    depth: usize,
+) -> bool {
     let scope = uses.scopes.iter().find(|scope| scope.rule.is_some_and(|(other, _)| other == id));
     let is_fed = |literal: &Literal| {
         matches!(literal, Literal::Atom(atom) if !atom.negated && totals.feeding.contains(&atom.rel)

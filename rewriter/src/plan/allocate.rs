@@ -19,7 +19,7 @@ pub(super) struct Demand {
     /// The roles that it exchanges messages with, and with how many of their instances.
     pub peers: Vec<(usize, u32)>,
     /// `None` if it cannot be partitioned.
-    pub sharding: Option<Sharding>,
+    pub(crate) sharding: Option<Sharding>,
 }
 
 /// How well a role's work divides among partitions.
@@ -28,14 +28,14 @@ pub(super) struct Sharding {
     /// The share of the work that belongs to the most frequent key.
     pub commonest: f64,
     /// With a sequencer: the nanoseconds that its steps cost each node of the instance.
-    pub steps_ns: Option<f64>,
+    pub(crate) steps_ns: Option<f64>,
     /// Whether the protocol has the sequencer, or carries rows, even with one partition.
     pub is_built: bool,
     /// With inputs that have two keys: what carrying rows costs.
-    pub carrying: Option<Carrying>,
+    pub(crate) carrying: Option<Carrying>,
     /// With a sequencer or `carry`: the nanoseconds that all partitions together spend deciding whether inputs must
     /// wait.
-    pub gate_ns: f64,
+    pub(crate) gate_ns: f64,
 }
 
 impl Sharding {
@@ -51,7 +51,7 @@ pub(super) struct Carrying {
     /// The added work of all partitions together.
     pub ns: f64,
     /// The time for which the most frequent key is away. No number of partitions gets below it.
-    pub away_ns: f64,
+    pub(crate) away_ns: f64,
 }
 
 impl Demand {

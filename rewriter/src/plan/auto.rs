@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// How many partitions the emitted deployment gives a role that can be partitioned, if there is no budget of nodes.
 pub const PARTITIONS: u32 = 3;
 /// The default number of instances for roles that take no requests, or whose instances talk to each other.
-pub const INSTANCES: u32 = 3;
+pub(crate) const INSTANCES: u32 = 3;
 
 /// Chooses a plan without a budget, and without assumptions that only the user can make. It has no steps if nothing gains.
 pub fn choose(original: &Protocol) -> Plan {

@@ -23,7 +23,6 @@ pub(crate) mod traffic;
 
 pub use apply::{Applied, Derivation, RefusedStep, apply, apply_rewrite};
 pub use file::{PlanError, parse};
-pub use local::LocalStep;
 
 use crate::cohash::Assume;
 use crate::hoist::Hoist;
@@ -146,7 +145,7 @@ impl Rewrite {
         }
     }
     /// Whether it partitions one role.
-    pub fn is_partitioning(&self) -> bool {
+    pub(crate) fn is_partitioning(&self) -> bool {
         matches!(self, Rewrite::Cohash { .. } | Rewrite::Carry { .. } | Rewrite::Partial { .. })
     }
     /// Whether it shards the protocol by the key that a state machine gives to its commands.

@@ -52,7 +52,7 @@ pub(super) struct State {
 pub(super) struct Key {
     pub step: Rewrite,
     pub assumptions: Vec<Assumption>,
-    pub sharding: Sharding,
+    pub(crate) sharding: Sharding,
 }
 
 /// By the steps so far, and a role.
@@ -75,7 +75,7 @@ pub(super) struct Moves<'a> {
     /// By the rules of a role, which splits of other roles do not change.
     keys: RefCell<HashMap<RoleSignature, Rc<[Key]>>>,
     /// The steps that panicked or gave an invalid protocol.
-    pub bugs: RefCell<BTreeSet<String>>,
+    pub(crate) bugs: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Moves<'a> {
@@ -352,13 +352,10 @@ impl<'a> Moves<'a> {
                 self.model.profile.is_measured()
                     || if key == "req" { shares_argument(**rel) } else { has(**rel, key) }
             };
-            let is_noticed = |rel: &&RelId| {
-                let now = format!("{}_now", p.relation(**rel).name);
-                after.relations.iter().any(|relation| relation.name.starts_with(&now))
-            };
+            let is_queued = |rel: &RelId| done.queued_inputs.contains(&p.relation(*rel).name);
             let cost = |rel: &RelId| {
                 state.load.rates[rel.index()]
-                    * if is_noticed(&rel) { STEP } else { state.load.roles[role.index()] }
+                    * if is_queued(rel) { STEP } else { state.load.roles[role.index()] }
             };
             steps_ns = Some(sequenced.iter().filter(is_frequent).map(cost).sum());
         }

@@ -61,7 +61,7 @@ impl Profile {
     }
 
     /// Whether the figures come from a run.
-    pub fn is_measured(&self) -> bool {
+    pub(crate) fn is_measured(&self) -> bool {
         !self.cpu_ns.is_empty()
     }
 

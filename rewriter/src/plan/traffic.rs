@@ -13,7 +13,7 @@ use anabranch_lang::ir::{Expr, Head, Literal, Pattern, Protocol, RelId, Relation
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The relations of a protocol that requests lead to.
-pub struct Traffic<'p> {
+pub(crate) struct Traffic<'p> {
     p: &'p Protocol,
     requests: Vec<RequestEffects>,
     statics: BTreeSet<RelId>,
@@ -77,7 +77,7 @@ impl<'p> Traffic<'p> {
     }
 
     /// The same for given numbers of instances.
-    pub fn with_instances(p: &'p Protocol, instances: BTreeMap<String, u32>) -> Traffic<'p> {
+    pub(crate) fn with_instances(p: &'p Protocol, instances: BTreeMap<String, u32>) -> Traffic<'p> {
         let by_relation = || vec![Vec::new(); p.relations.len()];
         let (mut readers, mut senders, mut triggers) = (by_relation(), by_relation(), by_relation());
         let (mut reads, mut heads) = (Vec::new(), vec![BTreeMap::<_, Vec<RuleId>>::new(); p.roles.len()]);
@@ -147,7 +147,7 @@ impl<'p> Traffic<'p> {
     }
 
     /// The names of the requests that lead to a rule.
-    pub fn requests_firing(&self, rule: RuleId) -> Vec<String> {
+    pub(crate) fn requests_firing(&self, rule: RuleId) -> Vec<String> {
         let firing = self.requests.iter().filter(|asked| asked.fired.contains(&rule));
         firing.map(|asked| self.p.relation(asked.request).name.clone()).collect()
     }
@@ -164,7 +164,7 @@ impl<'p> Traffic<'p> {
     }
 
     /// The work that a cut takes off its role, minus the cost of the crossing facts.
-    pub fn saving(&self, cut: &Cut) -> i64 {
+    pub(crate) fn saving(&self, cut: &Cut) -> i64 {
         let Some(role) = self.p.roles.iter().position(|r| r.name == cut.role) else { return 0 };
         let role = RoleId(role as u32);
         let moved = self.moved(role, cut);
@@ -242,7 +242,7 @@ pub fn asked(p: &Protocol, whole: RoleId) -> bool {
 }
 
 /// Whether a rule sends to all instances of a role.
-pub fn broadcasts(p: &Protocol, rule: &Rule) -> bool {
+pub(crate) fn broadcasts(p: &Protocol, rule: &Rule) -> bool {
     let Head::Send { to: Expr { var: Some(to), .. }, .. } = &rule.head else { return false };
     rule.body.iter().any(|literal| match literal {
         Literal::Atom(atom) => {

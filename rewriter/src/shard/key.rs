@@ -149,7 +149,7 @@ impl Key {
         Key::Command { machine: without_spaces(&machine), command: without_spaces(&command) }
     }
 
-    pub fn is_column(&self) -> bool {
+    pub(crate) fn is_column(&self) -> bool {
         matches!(self, Key::Column(_))
     }
 

@@ -141,7 +141,7 @@ pub trait Int: Copy + 'static {
 }
 
 /// An integer or a reference to one.
-pub trait Operand {
+pub(crate) trait Operand {
     /// The integer type.
     type Int: Int;
     /// The integer's value.

@@ -197,7 +197,7 @@ pub struct Outbox {
     /// Responses to clients.
     pub replies: Vec<Reply>,
     /// Client sessions whose responses were dropped, because the tick exceeded its limit on response bytes.
-    pub flooded: Vec<u64>,
+    pub(crate) flooded: Vec<u64>,
     /// The tick's WAL record. It is empty if the tick made no durable changes.
     pub log: Vec<u8>,
     /// Rows of durable events for the application, each encoded as the relation's tag (its index in the protocol) and

@@ -63,7 +63,7 @@ mod write;
 
 pub use catalog::Catalog;
 #[doc(hidden)]
-pub use catalog::{Defaults, Migrations, RowConversion};
+pub use catalog::{Migrations, RowConversion};
 #[doc(hidden)]
 pub use contents::{Contents, Rows};
 pub use error::{LogError, OpenError};

@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
     }
     /// Takes n bytes as a payload.
     #[inline(always)]
-    pub fn take_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
+    pub(crate) fn take_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
         let padded = self.rest.first_chunk().filter(|_| n <= Bytes::IN_PLACE);
         let part = self.take(n)?;
         let short = padded.map(|place| Bytes::beginning_of(place, n)).or_else(|| Bytes::short(part));
@@ -228,13 +228,13 @@ pub fn varint_len(n: u64) -> usize {
 
 /// Maps signed to unsigned integers so that small ones stay small.
 #[inline]
-pub fn zigzag(n: i64) -> u64 {
+pub(crate) fn zigzag(n: i64) -> u64 {
     (n << 1 ^ n >> 63) as u64
 }
 
 /// The inverse of [`zigzag`].
 #[inline]
-pub fn unzigzag(n: u64) -> i64 {
+pub(crate) fn unzigzag(n: u64) -> i64 {
     (n >> 1) as i64 ^ -((n & 1) as i64)
 }
 

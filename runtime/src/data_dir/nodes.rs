@@ -94,7 +94,7 @@ impl Nodes {
     }
 
     /// Fails if an `agreed` parameter had another value. Returns those that are not recorded yet.
-    pub fn check_params(
+    pub(crate) fn check_params(
         &self,
         params: Vec<(&'static str, u64)>,
     ) -> Result<Vec<(&'static str, u64)>, StoreError> {
@@ -120,7 +120,7 @@ impl Nodes {
     }
 
     /// Records a role's numbers of instances and partitions.
-    pub fn set_size(&self, role: &RoleDeployment) -> io::Result<()> {
+    pub(crate) fn set_size(&self, role: &RoleDeployment) -> io::Result<()> {
         self.add(&size_line(role), 0)
     }
 

@@ -299,7 +299,7 @@ impl Sampler {
 
     /// Samples whole WAL entries.
     #[cold]
-    pub fn examine_entries(&mut self, entries: &[u8]) {
+    pub(crate) fn examine_entries(&mut self, entries: &[u8]) {
         let mut input = Reader::new(entries);
         let needs_samples = |sampler: &Sampler| sampler.sources.iter().any(|source| source.tries > 0);
         while let Some((tag, operation)) = read_log(&mut input).ok().filter(|_| needs_samples(self)) {

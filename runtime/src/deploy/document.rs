@@ -1,6 +1,7 @@
 //! Reads, queries, edits and writes a deployment file as a TOML document. `file` checks its settings.
 
 use super::error::{DeployError, DeployErrorKind, DeployErrors, line_and_column};
+use super::param::exceeds_toml_integer;
 use anabranch_core::saved;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
@@ -28,17 +29,21 @@ impl DeploymentFile {
 
     /// Parses the text of a file. `path` appears in messages, and is the base of relative paths.
     pub fn parse(path: &Path, text: &str) -> Result<DeploymentFile, DeployErrors> {
-        let normalized = saved::normalize(text);
-        let document = Document::parse(normalized.clone()).map_err(|error| {
+        let mut normalized = saved::normalize(text);
+        let document = loop {
+            let error = match Document::parse(normalized.clone()) {
+                Ok(document) => break document,
+                Err(error) => error,
+            };
             let span = error.span().unwrap_or_default();
-            let message = saved::syntax_error(&normalized, span.start, error.message());
-            let mut error = DeployError::at(&normalized, span.start, DeployErrorKind::Syntax, message);
-            if normalized.get(span).is_some_and(super::param::exceeds_toml_integer) {
-                error.help =
-                    Some("TOML integers have 64 bits and a sign: write a larger param in quotes".into());
-            }
-            DeployErrors::new(path, vec![error])
-        })?;
+            // TOML's integers are `i64`, but a parameter may be wider. It is read as if it were in quotes.
+            let Some(integer) = normalized.get(span.clone()).filter(|text| exceeds_toml_integer(text)) else {
+                let message = saved::syntax_error(&normalized, span.start, error.message());
+                let error = DeployError::at(&normalized, span.start, DeployErrorKind::Syntax, message);
+                return Err(DeployErrors::new(path, vec![error]));
+            };
+            normalized.replace_range(span, &format!("\"{integer}\""));
+        };
         Ok(DeploymentFile { path: path.to_path_buf(), text: text.to_string(), document })
     }
 
@@ -122,11 +127,6 @@ impl DeploymentFile {
             format!("{start}{}\n", line.replace(char::is_control, " "))
         };
         self.set_text(&(heading.lines().map(comment).collect::<String>() + self.body()));
-    }
-
-    /// Changes where the file is written. Relative paths in the file stay as they are.
-    pub fn set_path(&mut self, path: &Path) {
-        self.path = path.to_path_buf();
     }
 
     /// Sets the value at `keys`, and creates missing tables. A new key becomes the last of its table.

@@ -69,11 +69,6 @@ impl DeployErrors {
         let errors = vec![DeployError { line: 0, column: 0, message, help: None, kind }];
         DeployErrors { path: path.to_path_buf(), errors, source: Some(Arc::new(error)) }
     }
-
-    /// Why the file cannot be read, if that is the problem.
-    pub fn io_error(&self) -> Option<&io::Error> {
-        self.source.as_deref()
-    }
 }
 
 impl fmt::Display for DeployErrors {

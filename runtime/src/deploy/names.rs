@@ -184,7 +184,7 @@ impl Names {
 
     /// Where to connect in order to reach `address`. It does not block: the lookup that it starts serves a later
     /// attempt.
-    pub fn locate(&self, address: SocketAddr) -> io::Result<SocketAddr> {
+    pub(crate) fn locate(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let Some(host) = self.hosts.get(&address) else { return Ok(address) };
         match host.last() {
             Some(found)

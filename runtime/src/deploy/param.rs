@@ -13,11 +13,6 @@ pub fn parse_duration(text: &str) -> Option<u64> {
     u64::try_from(duration.as_millis()).ok().filter(|_| whole)
 }
 
-/// Formats milliseconds in the syntax that [`parse_duration`] accepts.
-pub fn duration_text(ms: u64) -> String {
-    if ms > 0 && ms.is_multiple_of(1000) { format!("{}s", ms / 1000) } else { format!("{ms}ms") }
-}
-
 /// Reads `NAME=VALUE`. The value is written as in a deployment file, but text and durations need no quotes.
 pub fn parse_param(protocol: &dyn Protocol, given: &str) -> Result<(String, Value), ParamError> {
     let malformed = || ParamError { message: format!("`{given}` is no NAME=VALUE"), help: None };
@@ -232,8 +227,5 @@ mod tests {
         check("0.5ms", None);
         check("s", None);
         check("-1s", None);
-        for ms in [0, 1, 999, 1000, 1001, 60_000] {
-            check(&duration_text(ms), Some(ms));
-        }
     }
 }

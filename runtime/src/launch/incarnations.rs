@@ -73,7 +73,7 @@ pub(super) struct Incarnations<'a> {
 
 impl Incarnations<'_> {
     /// Recovers the node. If it is not founded, waits for that, for as long as `timeout` allows.
-    pub fn start_when_founded(&self, timeout: Duration) -> Result<Driver, StartError> {
+    pub(crate) fn start_when_founded(&self, timeout: Duration) -> Result<Driver, StartError> {
         let (began, mut warn_after) = (Instant::now(), Duration::from_secs(1));
         loop {
             match self.start() {

@@ -69,7 +69,7 @@ impl Process {
     }
 
     /// Writes a line to the process's standard input.
-    pub fn send_line(&mut self, line: &str) -> io::Result<()> {
+    pub(crate) fn send_line(&mut self, line: &str) -> io::Result<()> {
         let Some(input) = &mut self.input else { return Ok(()) };
         input.write_all(format!("{line}\n").as_bytes()).and_then(|()| input.flush())
     }

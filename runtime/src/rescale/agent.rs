@@ -81,7 +81,7 @@ pub(super) struct Report {
     pub journal: Option<Journal>,
     /// A new node that has started.
     pub started: Option<String>,
-    pub inventory: Inventory,
+    pub(crate) inventory: Inventory,
     pub nodes: Vec<OldNode>,
     /// By new node and table.
     pub rows: BTreeMap<String, BTreeMap<String, usize>>,

@@ -28,7 +28,7 @@ pub(super) struct Directories<'a> {
 
 impl Directories<'_> {
     /// Where a new data directory is written first.
-    pub fn staged(&self, node: &str) -> PathBuf {
+    pub(crate) fn staged(&self, node: &str) -> PathBuf {
         self.data_dir.join(RESCALING).join("new").join(node)
     }
 
@@ -71,7 +71,7 @@ impl Directories<'_> {
     }
 
     /// Moves or copies the old data directories aside, with the node list and the membership files.
-    pub fn retire(&self, journal: &Journal) -> Result<()> {
+    pub(crate) fn retire(&self, journal: &Journal) -> Result<()> {
         fs::create_dir_all(self.before())?;
         write_atomically(&self.before().join("nodes"), Nodes::of(self.data_dir)?.text())?;
         move_membership(self.data_dir, &self.before())?;
@@ -114,7 +114,7 @@ impl Directories<'_> {
     }
 
     /// Fails if something that was moved aside is gone. The new directories are then the only copy of the data.
-    pub fn check_retired(&self, journal: &Journal) -> Result<()> {
+    pub(crate) fn check_retired(&self, journal: &Journal) -> Result<()> {
         let files = journal.old.iter().map(|node| match journal.whole.contains(node) {
             true => self.before().join(node).join("node"),
             false => self.before().join(node),
@@ -129,7 +129,7 @@ impl Directories<'_> {
     }
 
     /// Reverses [`Directories::install`].
-    pub fn uninstall(&self, journal: &Journal) -> Result<()> {
+    pub(crate) fn uninstall(&self, journal: &Journal) -> Result<()> {
         self.check_retired(journal)?;
         for node in &journal.new {
             match self.stays_in_place(node) {

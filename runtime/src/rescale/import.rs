@@ -49,7 +49,7 @@ impl Target<'_> {
         found.expect("the plan names relations of the new program")
     }
 
-    pub fn assemble(&self, plan: &Plan, chunks: Vec<Chunk>) -> Result<Image> {
+    pub(crate) fn assemble(&self, plan: &Plan, chunks: Vec<Chunk>) -> Result<Image> {
         let mut sections: BTreeMap<Section, Vec<Chunk>> = BTreeMap::new();
         chunks.into_iter().for_each(|chunk| sections.entry(chunk.section.clone()).or_default().push(chunk));
         let mut image = Image::default();
@@ -221,7 +221,7 @@ impl Target<'_> {
     }
 
     /// Fails if a node of the new program could not recover from the image.
-    pub fn try_out(&self, image: Image) -> Result<()> {
+    pub(crate) fn try_out(&self, image: Image) -> Result<()> {
         let mut node = empty_node(self.protocol, self.deployment, self.position);
         node.restore(image.pieces.into_iter().collect()).map_err(|error| self.unreadable(error))
     }

@@ -34,7 +34,7 @@ pub(super) struct Journal {
     pub id: String,
     pub phase: Phase,
     /// The phases are being reversed.
-    pub is_undoing: bool,
+    pub(crate) is_undoing: bool,
     /// The data directories to move aside.
     pub old: Vec<String>,
     /// Those of them that hold a node's state. The others were only in the way.

@@ -25,17 +25,17 @@ impl Members {
     }
 
     /// Whether a node has been removed. Its data is then obsolete.
-    pub fn has_left(&self, node: &str) -> bool {
+    pub(crate) fn has_left(&self, node: &str) -> bool {
         self.0.get(node).is_some_and(|entry| entry.address.is_none())
     }
 
     /// Whether a spare node has joined.
-    pub fn has_changed(&self, node: &str) -> bool {
+    pub(crate) fn has_changed(&self, node: &str) -> bool {
         self.0.contains_key(node)
     }
 
     /// An incarnation that all member slots accept.
-    pub fn least_incarnation(&self) -> u64 {
+    pub(crate) fn least_incarnation(&self) -> u64 {
         self.0.values().map(|entry| entry.since).max().unwrap_or(0)
     }
 

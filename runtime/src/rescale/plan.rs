@@ -59,7 +59,7 @@ pub(super) struct Plan {
     /// The routing samples of all old nodes.
     pub samples: Vec<Samples>,
     /// Whether a state machine must be able to remove the keys of other shards.
-    pub must_prune: bool,
+    pub(crate) must_prune: bool,
 }
 
 /// The positions of all nodes.
@@ -81,7 +81,7 @@ pub(super) struct Planner<'a> {
     pub members: &'a Members,
     pub nodes: &'a [OldNode],
     /// Whether clones may keep the rows of other shards.
-    pub keeps_foreign_rows: bool,
+    pub(crate) keeps_foreign_rows: bool,
     /// The nodes have stopped, so their state is final.
     pub is_stopped: bool,
 }

@@ -48,7 +48,7 @@ pub(super) struct OldNode {
     pub program: Program,
     pub samples: Samples,
     /// Whether the new program was the last to route its rows.
-    pub is_same_version: bool,
+    pub(crate) is_same_version: bool,
     /// All roles of the old protocol, if this one has durable state.
     pub roles: Vec<String>,
     pub relations: BTreeMap<String, OldRelation>,

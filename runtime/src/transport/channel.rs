@@ -63,7 +63,7 @@ impl Security {
     }
 
     /// Like [`Security::dialled`], with a blocking socket for tools.
-    pub fn blocking(&self, socket: TcpStream, node: u32) -> io::Result<Box<dyn ReadWrite>> {
+    pub(crate) fn blocking(&self, socket: TcpStream, node: u32) -> io::Result<Box<dyn ReadWrite>> {
         let address = socket.peer_addr()?;
         match &self.tls {
             Some(own) => own.blocking(socket, node),

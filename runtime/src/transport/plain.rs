@@ -20,7 +20,7 @@ impl Credentials {
     pub fn warning(&self) -> Option<String> {
         match *self {}
     }
-    pub fn blocking(&self, _: TcpStream, _: u32) -> io::Result<Box<dyn ReadWrite>> {
+    pub(crate) fn blocking(&self, _: TcpStream, _: u32) -> io::Result<Box<dyn ReadWrite>> {
         match *self {}
     }
 }

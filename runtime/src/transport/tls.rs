@@ -143,7 +143,7 @@ impl Credentials {
     }
 
     /// A stream to a node over a blocking socket, after the handshake.
-    pub fn blocking(&self, mut socket: TcpStream, node: u32) -> io::Result<Box<dyn ReadWrite>> {
+    pub(crate) fn blocking(&self, mut socket: TcpStream, node: u32) -> io::Result<Box<dyn ReadWrite>> {
         let mut tls = self.dial(node)?;
         while tls.is_handshaking() {
             tls.complete_io(&mut socket).map_err(|error| match error.kind() {

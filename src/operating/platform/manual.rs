@@ -3,7 +3,7 @@
 use super::{Site, kubernetes, shell_word, systemd, update};
 use crate::args::Target;
 use crate::exit::{Exit, OrUsage, Result, usage};
-use crate::operating::rescale::Task;
+use crate::operating::conversion::Task;
 use anabranch::core::data::StableHasher;
 use anabranch::rescale::{Host, Stopped};
 use anyhow::Context;

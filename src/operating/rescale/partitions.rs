@@ -1,10 +1,10 @@
 //! `anabranch rescale --partitions`: changes numbers of partitions in a stopped deployment, and in its file.
 
-use super::failed;
 use crate::Protocols;
 use crate::args::{Format, Rescale};
 use crate::deployment::{read_file, resolve};
 use crate::exit::{Exit, Result, usage, with_help};
+use crate::operating::conversion::failed;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{DeployErrorKind, Deployment, DeploymentFile};
 use anabranch::rescale::{Rescaled, rescale_roles};

@@ -48,7 +48,7 @@ impl<E: Clone> Graph<E> {
     }
 
     /// A shortest cycle with exactly one edge of rank `kind`. All other edges have allowed ranks.
-    pub fn cycle_with_one(&self, kind: u8, allowed: impl Fn(u8) -> bool) -> Option<Vec<(usize, E)>> {
+    pub(crate) fn cycle_with_one(&self, kind: u8, allowed: impl Fn(u8) -> bool) -> Option<Vec<(usize, E)>> {
         let mut best: Option<Vec<(usize, E)>> = None;
         for (from, out) in self.out.iter().enumerate() {
             for ((to, rank), why) in out {
@@ -79,7 +79,7 @@ impl<E: Clone> Graph<E> {
     }
 
     /// A shortest path of at least one edge, over edges of any rank.
-    pub fn any_path(&self, from: usize, to: usize) -> Option<Vec<(usize, E)>> {
+    pub(crate) fn any_path(&self, from: usize, to: usize) -> Option<Vec<(usize, E)>> {
         self.search(from, to, &|_| true)
     }
 

@@ -60,7 +60,7 @@ pub enum Verdict {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     /// The anomaly's name: `not linearizable`, `G1a aborted read`, …
-    pub anomaly: String,
+    pub(crate) anomaly: String,
     /// The explanation, which names the operations. One sentence per line.
     pub because: Vec<String>,
     /// The operations involved: indexes of their invocations.

@@ -47,7 +47,7 @@ pub enum Builtin {
 }
 
 /// All built-in models with their names.
-pub const BUILTIN: [(&str, Builtin); 6] = [
+pub(crate) const BUILTIN: [(&str, Builtin); 6] = [
     ("register", Builtin::Register),
     ("cas-register", Builtin::CasRegister),
     ("map", Builtin::Map),

@@ -64,7 +64,7 @@ pub struct Read {
     /// All transactions whose writes the read saw. For a list, this includes the writers before `from`.
     pub writers: std::collections::BTreeSet<usize>,
     /// The value that was read, as text.
-    pub saw: String,
+    pub(crate) saw: String,
 }
 
 /// A history of transactions, with reads resolved to their writers.

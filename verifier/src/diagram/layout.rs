@@ -108,7 +108,7 @@ impl Layout {
     }
 
     /// Draws the time axis on the left, with as many times as fit.
-    pub fn axis(&self, trace: &Trace, out: &mut String) {
+    pub(crate) fn axis(&self, trace: &Trace, out: &mut String) {
         let (mut last_y, mut last_time) = (f64::MIN, None);
         for (step, &y) in trace.steps.iter().zip(&self.y) {
             if last_time != Some(step.time_us) && y >= last_y + 24.0 {

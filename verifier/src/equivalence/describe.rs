@@ -15,7 +15,7 @@ type SeenResponse = Option<(bool, Vec<Value>)>;
 /// `permitted` holds the original's histories of the same kind (finite or complete), if known. The description then
 /// names the response that the original cannot give, and those that it can. `sampled` means that `permitted` comes
 /// from a sample of runs only.
-pub fn conversation(
+pub(crate) fn conversation(
     derived: &mut World,
     base: &str,
     moves: &[Move],

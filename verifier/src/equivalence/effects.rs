@@ -130,7 +130,7 @@ impl Possible {
 
     /// If the original cannot have the effects of `run`, returns the effects that it has instead. A history that the
     /// original lacks is left to the other stages, which widen the scope for it.
-    pub fn instead_of(&self, run: &Run, complete: bool) -> Option<Vec<&Emitted>> {
+    pub(crate) fn instead_of(&self, run: &Run, complete: bool) -> Option<Vec<&Emitted>> {
         let alike =
             self.complete.iter().filter(|(history, _)| complete && history.permits(&run.history, true));
         let alike = Vec::from_iter(alike.map(|(_, emitted)| emitted));

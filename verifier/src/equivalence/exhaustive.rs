@@ -28,7 +28,7 @@ pub fn exhaustive(pair: &Pair, budget: Budget) -> Result<Compared, SetupError> {
 }
 
 /// Compares all histories of two worlds.
-pub fn all_orders(worlds: &mut Worlds, budget: Budget) -> Compared {
+pub(crate) fn all_orders(worlds: &mut Worlds, budget: Budget) -> Compared {
     confirmed(worlds, |Worlds { base, derived }| {
         Histories::of(base, budget.base).compare_all(base, derived, budget.derived)
     })
@@ -271,50 +271,5 @@ impl Histories {
             return Compared { verdict: Verdict::Counterexample(Box::new(found)), ..compared };
         }
         compared
-    }
-}
-
-/// The histories of an original within a scope, explored once for all protocols that are compared with it.
-pub struct Permitted {
-    world: World,
-    histories: Histories,
-    scope: Scope,
-    /// The bound on the original's states.
-    states: usize,
-}
-
-impl Permitted {
-    /// Explores an original, up to a number of states.
-    ///
-    /// # Errors
-    /// As [`World::new`].
-    pub fn of(base: &System, scope: &Scope, states: usize) -> Result<Permitted, SetupError> {
-        let mut world = World::new(base.clone(), scopes(scope).0)?;
-        let histories = Histories::of(&mut world, states);
-        Ok(Permitted { world, histories, scope: scope.clone(), states })
-    }
-
-    /// Whether a rule of the original fails in some run. Its node then halts as a whole, while parts halt separately.
-    pub fn breaks(&self) -> bool {
-        !self.histories.report.violations.is_empty()
-    }
-
-    /// Compares all histories of a new protocol, up to a number of states. A difference widens the original's scope, for this
-    /// comparison and all later ones.
-    ///
-    /// # Errors
-    /// As [`World::new`].
-    pub fn compare(&mut self, derived: &System, states: usize) -> Result<Compared, SetupError> {
-        let mut derived = World::new(derived.clone(), scopes(&self.scope).1)?;
-        let first = self.histories.compare_all(&self.world, &mut derived, states);
-        if !first.verdict.refuted() || !widen(&mut self.world, &derived) {
-            return Ok(first);
-        }
-        let more = Histories::of(&mut self.world, self.states.saturating_mul(WIDER as usize));
-        if more.report.stopped.is_some() {
-            return Ok(first);
-        }
-        self.histories = more;
-        Ok(self.histories.compare_all(&self.world, &mut derived, states))
     }
 }

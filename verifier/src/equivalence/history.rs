@@ -47,7 +47,7 @@ impl ClientHistory {
     /// A request that was never received here, but is received and unanswered in `other`, counts as sent last.
     /// In a finite history, a response may still be in flight. In a `complete` history, only a crash can suppress
     /// a response, and a client that waits forever in `other` must also wait forever here: a timeout does not match.
-    pub fn permits(&self, other: &ClientHistory, complete: bool) -> bool {
+    pub(crate) fn permits(&self, other: &ClientHistory, complete: bool) -> bool {
         let fits = |here: &ClientOperation, there: &ClientOperation| {
             (here.response == there.response || !complete && there.response.is_none())
                 && (!complete || here.waits || !there.waits)
@@ -123,7 +123,7 @@ impl ClientHistory {
 }
 
 /// Whether a value returned by [`named`] contains an id.
-pub fn holds_id(value: &Value) -> bool {
+pub(crate) fn holds_id(value: &Value) -> bool {
     match value {
         Value::Tuple(items) => items.first() == Some(&Value::str("id")) || items.iter().any(holds_id),
         Value::List(items) | Value::Variant(_, _, items) => items.iter().any(holds_id),
@@ -200,7 +200,7 @@ type Answers = Vec<Option<(bool, Vec<Value>)>>;
 
 /// Histories grouped by their responses. Each group keeps only the histories that no other in the group permits.
 #[derive(Default)]
-pub struct Strongest(BTreeMap<Answers, Vec<ClientHistory>>);
+pub(crate) struct Strongest(BTreeMap<Answers, Vec<ClientHistory>>);
 
 impl FromIterator<ClientHistory> for Strongest {
     fn from_iter<I: IntoIterator<Item = ClientHistory>>(histories: I) -> Strongest {
@@ -219,7 +219,7 @@ impl FromIterator<ClientHistory> for Strongest {
 
 impl Strongest {
     /// Whether any of these histories permits `other`.
-    pub fn permits(&self, other: &ClientHistory, complete: bool) -> bool {
+    pub(crate) fn permits(&self, other: &ClientHistory, complete: bool) -> bool {
         let key: Vec<_> = other.answers().into_iter().cloned().collect();
         let same = self.0.get(&key).is_some_and(|same| same.iter().any(|h| h.permits(other, complete)));
         same || !complete && self.0.values().flatten().any(|h| h.permits(other, false))

@@ -27,7 +27,7 @@ mod effects;
 mod exhaustive;
 pub mod history;
 mod late;
-pub mod matching;
+pub(crate) mod matching;
 pub mod progress;
 pub mod sample;
 pub mod scopes;
@@ -39,7 +39,7 @@ mod statistical;
 mod timed;
 mod walk;
 
-pub use exhaustive::{Permitted, all_orders, exhaustive};
+pub use exhaustive::exhaustive;
 
 use crate::interp::MAX_DERIVATIONS;
 use crate::model::local::SEEDS;
@@ -87,7 +87,7 @@ pub struct Difference {
     /// The run of the new protocol.
     pub moves: Vec<Move>,
     /// The moves, as text.
-    pub steps_text: String,
+    pub(crate) steps_text: String,
 }
 
 impl Difference {
@@ -190,7 +190,7 @@ pub struct Compared {
     /// The most requests that nodes received in one history of an exhaustive search.
     pub taken: usize,
     /// Like `answered` for the original, if the new protocol was explored exhaustively.
-    pub answerable: BTreeMap<String, bool>,
+    pub(crate) answerable: BTreeMap<String, bool>,
     /// Whether the original, and the new protocol, had too many states.
     pub open: [bool; 2],
     /// The cost in moves. A macro-step that an engine had to run counts as [`STEP`](crate::model::STEP).

@@ -35,7 +35,7 @@ impl Default for Runs {
 }
 
 /// A random run in which no rule fails. Returns the moves, the last state, and whether the run is complete.
-pub fn random_run(world: &mut World, runs: Runs, seed: u64) -> (Vec<Move>, State, bool) {
+pub(crate) fn random_run(world: &mut World, runs: Runs, seed: u64) -> (Vec<Move>, State, bool) {
     let (mut made, mut must_halt) = (0, false);
     let mut guide = |_: &mut World, _: &State, _: &Move, moved: &mut Moved| {
         let follows = moved.state.is_ok() && (moved.must || made < runs.moves);
@@ -58,7 +58,7 @@ pub fn sampled(pair: &Pair, runs: Runs, budget: Budget) -> Result<Compared, Setu
 }
 
 /// Compares random runs of two worlds.
-pub fn some_orders(Worlds { base, derived }: &mut Worlds, runs: Runs, budget: Budget) -> Compared {
+pub(crate) fn some_orders(Worlds { base, derived }: &mut Worlds, runs: Runs, budget: Budget) -> Compared {
     let steps = base.effort().0 + derived.effort().0;
     let (mut compared, mut known) = (Compared::default(), BTreeSet::new());
     for seed in (0..runs.count as u64).map(|i| runs.seed.wrapping_add(i)) {
@@ -112,7 +112,7 @@ pub fn some_orders(Worlds { base, derived }: &mut Worlds, runs: Runs, budget: Bu
 }
 
 /// The shortest path to a state with a history, or to the end of a complete run with it.
-pub fn path_to(world: &mut World, history: &History, complete: bool, max_states: usize) -> Vec<Move> {
+pub(crate) fn path_to(world: &mut World, history: &History, complete: bool, max_states: usize) -> Vec<Move> {
     let options = Options { ends: complete, goal: Some(history.clone()), ..options(max_states) };
     search(world, &options).path.unwrap_or_default()
 }

@@ -24,16 +24,16 @@ use anabranch_lang::ir::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of firings, by timer name.
-pub type Firings = BTreeMap<String, u32>;
+pub(crate) type Firings = BTreeMap<String, u32>;
 
 /// The crashes and timer firings that accompany a script.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct FaultProfile {
+pub(crate) struct FaultProfile {
     /// The role whose nodes crash, including its parts. `None` means any role.
     pub crashing_role: Option<String>,
     /// Whether nodes crash only while nothing is in flight. This keeps the state space small, and still tests what
     /// a node must persist.
-    pub quiescent_crashes: bool,
+    pub(crate) quiescent_crashes: bool,
     /// Maximum number of rows that fire for each timer. Timers that are not listed are unlimited.
     pub firings: Firings,
     /// The limits that apply after a crash.
@@ -67,7 +67,7 @@ const MOST_INSTANCES: u32 = 16;
 
 /// Chooses an instance count for each role. `size` gives the preferred count, by whether the role receives requests.
 /// Fails if no usable counts satisfy `require`: a verdict on a configuration that can never run would be meaningless.
-pub fn each_role(
+pub(crate) fn each_role(
     options: &Options,
     base: &Protocol,
     derived: &Protocol,
@@ -110,7 +110,7 @@ fn fate(worlds: &mut Worlds, call: &Call, firings: &Firings, states: usize) -> R
 /// Returns the timers without which the original may leave one of `calls` unanswered (or, where that cannot be
 /// determined, does not answer it in any run). Also returns whether the original can be explored exhaustively when
 /// timers fire freely.
-pub fn required_timers(
+pub(crate) fn required_timers(
     worlds: &mut Worlds,
     calls: &[Call],
     options: &Options,
@@ -176,7 +176,7 @@ impl FaultProfile {
 }
 
 /// Returns the fault profiles without a crash and those with a crash, each with the simplest first.
-pub fn fault_profiles(
+pub(crate) fn fault_profiles(
     base: &Protocol,
     needed: &BTreeSet<String>,
     ends: bool,

@@ -92,7 +92,7 @@ pub fn across(kinds: usize, bit: u32) -> Vec<Template> {
 }
 
 /// Single-client templates that end with a request that is `unanswered` so far, after every pair of other requests.
-pub fn ending_with(kinds: usize, unanswered: &[usize]) -> Vec<Template> {
+pub(crate) fn ending_with(kinds: usize, unanswered: &[usize]) -> Vec<Template> {
     let before = |last: usize| {
         let others = move || (0..kinds).filter(move |other| *other != last);
         others().flat_map(move |one| others().map(move |other| [one, other, last].map(Some)))

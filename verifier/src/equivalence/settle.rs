@@ -71,7 +71,7 @@ pub(super) struct State {
     answered: u64,
     /// What has happened during this step.
     outputs: BTreeSet<(Aspect, Row)>,
-    pub has_stopped: bool,
+    pub(crate) has_stopped: bool,
 }
 
 /// One of the two protocols.

@@ -44,9 +44,9 @@ pub(super) struct Outcome {
     /// The requests with a response in those histories, and whether some response was not a refusal. `uncompared` is
     /// the same for undecided histories.
     pub answered: BTreeMap<String, bool>,
-    pub uncompared: BTreeMap<String, bool>,
+    pub(crate) uncompared: BTreeMap<String, bool>,
     /// The calls and durable events that were compared.
-    pub effects: BTreeSet<String>,
+    pub(crate) effects: BTreeSet<String>,
     /// The difference, if any, and the number of runs of the original that it was compared with.
     pub different: Option<(Difference, Aspect, usize)>,
     pub cost: usize,

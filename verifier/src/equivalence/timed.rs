@@ -70,18 +70,22 @@ pub(super) struct Profile<'a> {
     /// The order in which clients take turns, if they do.
     pub serial: Option<Vec<usize>>,
     /// Clients may retry at once.
-    pub eager: bool,
+    pub(crate) eager: bool,
     /// Some messages are late, and a tick may take several.
-    pub late_and_batched: bool,
+    pub(crate) late_and_batched: bool,
     /// See [`LENIENCE`].
-    pub lenient: bool,
+    pub(crate) lenient: bool,
     /// The effects to record. If there are any, a run continues after the last response.
-    pub effects: Option<&'a Effects>,
+    pub(crate) effects: Option<&'a Effects>,
 }
 
 impl Profile<'_> {
     /// Prepares a world for a client that waits for all messages before each request.
-    pub fn quiescent(world: &mut World, calls: &[Call], pause: u64) -> Result<Profile<'static>, SetupError> {
+    pub(crate) fn quiescent(
+        world: &mut World,
+        calls: &[Call],
+        pause: u64,
+    ) -> Result<Profile<'static>, SetupError> {
         let longest = prepare(world, &[calls.to_vec()], pause, false)?;
         world.scope.settled = true;
         Ok(Profile { longest, ..Profile::default() })

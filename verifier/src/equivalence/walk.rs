@@ -32,7 +32,7 @@ pub(super) struct Run {
     /// The last state. The next timed run may evict its nodes' rows from the world's cache.
     pub state: State,
     pub history: ClientHistory,
-    pub emitted: Emitted,
+    pub(crate) emitted: Emitted,
     pub end: End,
     /// The number of moves after which the history or the effects last changed.
     pub changed: usize,
@@ -90,14 +90,14 @@ pub(super) fn walk(
 /// Picks a random move among those that its guide follows.
 pub(super) struct Uniform<'g> {
     /// While the scope has crashes left, the next one comes within this number of moves. `None`: no node crashes.
-    pub crash_within: Option<usize>,
+    pub(crate) crash_within: Option<usize>,
     /// The probability, in percent, that an optional move is made.
-    pub optional: usize,
+    pub(crate) optional: usize,
     /// The run is [idle](End::Idle) after this number of moves without a change.
     pub idle: usize,
     /// Whether to leave out the variants of a tick, such as the orders of its responses. That is cheaper.
     pub brief: bool,
-    pub guide: Option<&'g mut Guide<'g>>,
+    pub(crate) guide: Option<&'g mut Guide<'g>>,
     /// The number of moves before the next crash, once it is chosen.
     crash_at: Option<usize>,
 }
@@ -116,7 +116,7 @@ impl<'g> Uniform<'g> {
     }
 
     /// Creates a scheduler that includes all variants of ticks, and lets `guide` accept or reject each move.
-    pub fn guided(crash_within: Option<usize>, idle: usize, guide: &'g mut Guide<'g>) -> Uniform<'g> {
+    pub(crate) fn guided(crash_within: Option<usize>, idle: usize, guide: &'g mut Guide<'g>) -> Uniform<'g> {
         Uniform { crash_within, optional: 100, idle, brief: false, guide: Some(guide), crash_at: None }
     }
 

@@ -175,7 +175,9 @@ impl Closed {
 }
 
 /// Fails if `guessed` names any function or expression. These are the ones whose results had to be invented in a run.
-pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result<(), NotInterpretable> {
+pub(crate) fn none_guessed<'a>(
+    guessed: impl IntoIterator<Item = &'a String>,
+) -> Result<(), NotInterpretable> {
     let why = "for some arguments it panics or overflows, or its values have types that are not expected";
     can_run(guessed.into_iter().map(|name| format!("`{name}`: {why}")).collect())
 }

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 
 /// The syntax of a function.
 #[derive(Clone, Debug)]
-pub struct FunctionSyntax {
+pub(crate) struct FunctionSyntax {
     /// The parameters. A `self` receiver is renamed to `this`.
     pub params: Vec<(syn::Pat, syn::Type)>,
     /// The return type.
@@ -295,7 +295,7 @@ impl Items {
     }
 
     /// The bodies of the functions and constants that a protocol imports, and of all that they use transitively.
-    pub fn used_by(&self, protocol: &Protocol) -> Vec<TokenStream> {
+    pub(crate) fn used_by(&self, protocol: &Protocol) -> Vec<TokenStream> {
         let (mut named, mut bodies) = (BTreeSet::new(), BTreeMap::new());
         protocol.uses.iter().for_each(|import| idents(import.stream(), &mut named));
         while let Some((name, written)) =

@@ -22,7 +22,7 @@ pub mod parse;
 pub mod pattern;
 pub mod run;
 pub(crate) mod steps;
-pub mod symbol;
+pub(crate) mod symbol;
 pub mod tree;
 pub mod ty;
 

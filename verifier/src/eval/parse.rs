@@ -47,7 +47,12 @@ impl<'a> ParseContext<'a> {
     }
 
     /// The struct or variant that `path` constructs or matches. It must have the `given` fields.
-    pub fn constructor(&self, path: &syn::Path, given: &[String], expected: &Ty) -> Option<Constructor> {
+    pub(crate) fn constructor(
+        &self,
+        path: &syn::Path,
+        given: &[String],
+        expected: &Ty,
+    ) -> Option<Constructor> {
         let names: Vec<String> = path.segments.iter().map(|s| s.ident.to_string()).collect();
         let upper = |s: &String| s.starts_with(|c: char| c.is_ascii_uppercase());
         let last = names.last().filter(|n| upper(n))?;
@@ -117,7 +122,7 @@ impl<'a> ParseContext<'a> {
     }
 
     /// The enum that an imported variant belongs to, if no other item has the variant's name.
-    pub fn only_enum_with(&self, variant: &str) -> Option<&String> {
+    pub(crate) fn only_enum_with(&self, variant: &str) -> Option<&String> {
         let mut all =
             self.shapes.iter().filter(|(ty, shape)| Constructor::of(ty, Some(variant), shape).is_some());
         let is_other = self.shapes.contains_key(variant) || self.items?.functions.contains_key(variant);

@@ -282,7 +282,7 @@ fn parts(
 }
 
 /// A struct or enum variant that an expression constructs or a pattern matches.
-pub struct Constructor {
+pub(crate) struct Constructor {
     /// The type.
     pub ty: String,
     /// For an enum, the variant's index and name.

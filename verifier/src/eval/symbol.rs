@@ -27,15 +27,15 @@ use std::sync::{Arc, Mutex};
 /// A symbol's variant index is this value minus the number of its reading. No real enum has that many variants.
 const SYMBOL: u32 = u32::MAX;
 /// The maximum number of readings.
-pub const READINGS: u64 = 64;
+pub(crate) const READINGS: u64 = 64;
 
 /// The symbol of a function on some arguments, in the first reading.
-pub fn symbol(name: &str, args: Vec<Value>) -> Value {
+pub(crate) fn symbol(name: &str, args: Vec<Value>) -> Value {
     Interpretation::default().symbol(name, args)
 }
 
 /// Whether a value is a symbol.
-pub fn is_symbol(value: &Value) -> bool {
+pub(crate) fn is_symbol(value: &Value) -> bool {
     matches!(value, Value::Variant(place, ..) if *place > SYMBOL - READINGS as u32)
 }
 
@@ -67,19 +67,19 @@ pub struct Interpretation {
     /// The fields and variants of known types.
     pub shapes: BTreeMap<String, Shape>,
     /// The number of low bits of a route that are ignored when choosing a partition. See [`IGNORED_ROUTE_BITS`].
-    pub ignored_route_bits: u32,
+    pub(crate) ignored_route_bits: u32,
     /// The names that were passed to [`Interpretation::guess`].
-    pub guessed: Arc<Mutex<BTreeSet<String>>>,
+    pub(crate) guessed: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// The number of low bits of a route that runs from source ignore. Any function of a key is a valid choice of
 /// partition. Compiled code uses the low bits, which put 0, 1, 2 and 3 in the same partition. Ignoring them spreads the
 /// small numbers that programs mention.
-pub const IGNORED_ROUTE_BITS: u32 = 13;
+pub(crate) const IGNORED_ROUTE_BITS: u32 = 13;
 
 impl Interpretation {
     /// The symbol of a function on some arguments.
-    pub fn symbol(&self, name: &str, args: Vec<Value>) -> Value {
+    pub(crate) fn symbol(&self, name: &str, args: Vec<Value>) -> Value {
         assert!(self.number < READINGS, "the reading number is too large");
         Value::Variant(SYMBOL - self.number as u32, name.into(), args.into())
     }
@@ -108,7 +108,7 @@ impl Interpretation {
     }
 
     /// The truth value of a term in this reading.
-    pub fn truth_value(&self, term: &Value) -> bool {
+    pub(crate) fn truth_value(&self, term: &Value) -> bool {
         match self.number {
             0 => true,
             1 => false,
@@ -117,7 +117,7 @@ impl Interpretation {
     }
 
     /// The concrete value of type `ty` that a symbol stands for. For an unknown type, returns the symbol itself.
-    pub fn concrete_value(&self, ty: &Ty, term: &Value) -> Value {
+    pub(crate) fn concrete_value(&self, ty: &Ty, term: &Value) -> Value {
         let part = |name: &str| self.symbol(name, vec![term.clone()]);
         let parts = |all: &[(String, Ty)]| -> Vec<Value> {
             all.iter().map(|(name, ty)| self.concrete_value(ty, &part(&format!(".{name}")))).collect()

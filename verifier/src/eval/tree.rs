@@ -117,7 +117,7 @@ impl Tree {
 }
 
 /// The variants of `std::cmp::Ordering`.
-pub const ORDERINGS: [&str; 3] = ["Less", "Equal", "Greater"];
+pub(crate) const ORDERINGS: [&str; 3] = ["Less", "Equal", "Greater"];
 
 /// The target of an assignment: a slot, and a path of fields within it.
 pub type Target = (usize, Vec<usize>);

@@ -48,7 +48,7 @@ pub struct Width {
 
 impl Width {
     /// `u64`, the type of counts and lengths.
-    pub const U64: Width = Width { signed: false, bits: 64 };
+    pub(crate) const U64: Width = Width { signed: false, bits: 64 };
 
     /// Looks up an integer type by name. `usize` is 64 bits wide.
     pub fn named(name: &str) -> Option<Width> {
@@ -88,7 +88,7 @@ impl Width {
     }
 
     /// Wraps `n` to the type's range, as Rust's casts and wrapping operations do.
-    pub fn wrap(self, n: i128) -> i128 {
+    pub(crate) fn wrap(self, n: i128) -> i128 {
         if self.bits == 128 {
             return n;
         }
@@ -128,7 +128,7 @@ impl Ty {
     }
 
     /// Whether any part of the type is unknown.
-    pub fn vague(&self) -> bool {
+    pub(crate) fn vague(&self) -> bool {
         match self {
             Ty::Unknown => true,
             Ty::Tuple(items) => items.iter().any(Ty::vague),

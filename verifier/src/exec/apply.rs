@@ -55,7 +55,7 @@ impl Exec {
     }
 
     /// Accumulates what a delta pipeline emits into a view.
-    pub fn accumulate(&mut self, emitted: Emitted, weight: i64) {
+    pub(crate) fn accumulate(&mut self, emitted: Emitted, weight: i64) {
         match emitted {
             Emitted::Row(view, row) => match &self.plan.relation(view).class {
                 Class::View { kind: ViewKind::Counted, .. } => {
@@ -109,7 +109,7 @@ impl Exec {
     }
 
     /// Releases all units in order.
-    pub fn release_all(&mut self) {
+    pub(crate) fn release_all(&mut self) {
         for unit in self.plan.units.clone() {
             self.release(unit);
         }
@@ -264,7 +264,7 @@ impl Exec {
     }
 
     /// Asserts that the plan allows this relation to be probed.
-    pub fn assert_probed(&self, rel: RelIx) {
+    pub(crate) fn assert_probed(&self, rel: RelIx) {
         let relation = self.plan.relation(rel);
         let nothing = matches!(relation.class, Class::View { storage: ViewStorage::Nothing, .. });
         assert!(relation.probed && !nothing, "`{}` is probed", relation.name);
@@ -285,7 +285,7 @@ pub fn merge(relation: &Relation, a: &Row, b: &Row) -> Row {
 
 /// The state of a view between releases.
 #[derive(Clone, Debug, Default)]
-pub struct ViewState {
+pub(crate) struct ViewState {
     /// The number of derivations of each row. For an aggregate, the number of groups that produce the row.
     pub counts: BTreeMap<Row, i64>,
     /// Rows whose count changed since the last release.
@@ -293,5 +293,5 @@ pub struct ViewState {
     /// For an aggregate, the groups, by the values of their variables.
     pub groups: BTreeMap<Vec<Value>, super::aggregate::Group>,
     /// Groups that changed since the last release.
-    pub dirty_groups: BTreeSet<Vec<Value>>,
+    pub(crate) dirty_groups: BTreeSet<Vec<Value>>,
 }

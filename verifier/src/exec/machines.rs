@@ -8,7 +8,7 @@ use anabranch_lang::ir::MachineId;
 
 impl Exec {
     /// Applies this tick's commands and snapshots to a state machine, and updates its `done` and `next`.
-    pub fn run_machine(&mut self, id: MachineId) -> Result<(), Broken> {
+    pub(crate) fn run_machine(&mut self, id: MachineId) -> Result<(), Broken> {
         let declared = &self.protocol.machines[id.index()];
         let rel = |source| self.plan.of[&source];
         let (done, next) = (rel(declared.done), rel(declared.next));
@@ -28,7 +28,7 @@ impl Exec {
     }
 
     /// Answers this tick's `ask` and `save` rows from the state machine's current state.
-    pub fn answer_machine(&mut self, id: MachineId) -> Result<(), Broken> {
+    pub(crate) fn answer_machine(&mut self, id: MachineId) -> Result<(), Broken> {
         let declared = &self.protocol.machines[id.index()];
         let rel = |source| self.rel(source).expect("parts of machines are in the plan");
         let (save, saved) = (rel(declared.save), rel(declared.saved));

@@ -16,7 +16,7 @@ pub mod store;
 pub mod tick;
 pub mod timers;
 
-pub use crate::engine::Fired;
+pub(crate) use crate::engine::Fired;
 use crate::engine::{Engine, Facts, Failure, Input, Outcome, Row};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup, TickArgs};

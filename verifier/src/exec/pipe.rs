@@ -349,7 +349,7 @@ impl<'e> Run<'e> {
 }
 
 /// Projects a deletion's pattern onto the columns of an index.
-pub fn delete_key(columns: &[usize], given: &[Option<Value>]) -> Vec<Value> {
+pub(crate) fn delete_key(columns: &[usize], given: &[Option<Value>]) -> Vec<Value> {
     let row: Row = given.iter().map(|v| v.clone().unwrap_or(Value::Unit)).collect();
     project(&row, columns)
 }

@@ -77,11 +77,6 @@ impl Store {
         self.indexes[index].1.get(key).into_iter().flatten()
     }
 
-    /// The number of rows that have `key` in the columns of an index.
-    pub fn group_size(&self, index: usize, key: &[Value]) -> usize {
-        self.indexes[index].1.get(key).map_or(0, BTreeSet::len)
-    }
-
     /// The groups of an index.
     pub fn groups(&self, index: usize) -> impl Iterator<Item = (&Vec<Value>, &BTreeSet<Row>)> {
         self.indexes[index].1.iter()
@@ -93,7 +88,7 @@ impl Store {
     }
 
     /// Forgets the rows of an event.
-    pub fn clear_event(&mut self) {
+    pub(crate) fn clear_event(&mut self) {
         self.rows.clear();
         self.list.clear();
         self.indexes.iter_mut().for_each(|(_, map)| map.clear());

@@ -24,7 +24,7 @@ struct Effects {
 
 impl Exec {
     /// Runs a tick.
-    pub fn run_tick(&mut self, input: &Input) -> Result<Outcome, Broken> {
+    pub(crate) fn run_tick(&mut self, input: &Input) -> Result<Outcome, Broken> {
         let plan = self.plan.clone();
         self.args = input.args;
         for i in 0..self.stores.len() {

@@ -23,7 +23,7 @@ struct Shape {
 
 /// Computes canonical hashes, with caches and buffers that are reused between states.
 #[derive(Default)]
-pub struct Canon {
+pub(crate) struct Canon {
     shapes: FxHashMap<u32, Shape>,
     messages: FxHashMap<u32, Vec<(u32, u64)>>,
     hashed: FxHashMap<(u32, Vec<u32>), Lanes>,

@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub type Keys = BTreeMap<RelId, usize>;
 
 /// A function that finds the keys of a protocol, if it has any. The rewriter provides one.
-pub type Finder = fn(&Protocol) -> Keys;
+pub(crate) type Finder = fn(&Protocol) -> Keys;
 
 /// The key of a fact.
 fn route(world: &World, keys: &Keys, fact: u32) -> Option<u64> {

@@ -37,12 +37,12 @@ pub(super) struct Search<'w> {
     canon: Canon,
     words: Vec<u32>,
     /// For each state: its parent state, and the index of the parent's move that led to it.
-    pub parents: Vec<(u32, u32)>,
+    pub(crate) parents: Vec<(u32, u32)>,
     pub report: Report,
     /// The `sometimes` properties that have not held yet.
     waiting: BTreeSet<usize>,
     /// The `eventually` properties.
-    pub liveness: Vec<usize>,
+    pub(crate) liveness: Vec<usize>,
     /// For each state: a bit for each property in `liveness`, set if it holds there.
     pub live: Vec<u64>,
     /// For each state: its successors by mandatory moves, which a complete run must eventually make.
@@ -53,7 +53,7 @@ pub(super) struct Search<'w> {
     pub spent: BTreeSet<u32>,
     /// For each state: whether a timer is pending but need not fire, because messages are in flight. Computed only if
     /// there is an `eventually`.
-    pub starved: Vec<bool>,
+    pub(crate) starved: Vec<bool>,
     /// For each state: its history and its effects.
     pub histories: Vec<(u32, u32)>,
     /// The histories and effects of the states in which complete runs end.

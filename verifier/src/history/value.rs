@@ -97,12 +97,12 @@ fn small<T: TryFrom<u64>>(json: &Json) -> Option<T> {
 }
 
 /// For `#[serde(with = "…")]` on fields that hold a value.
-pub mod as_json {
+pub(crate) mod as_json {
     use super::*;
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
     /// Writes a value.
-    pub fn serialize<S: Serializer>(value: &Value, out: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(value: &Value, out: S) -> Result<S::Ok, S::Error> {
         to_json(value).serialize(out)
     }
     /// Reads a value.

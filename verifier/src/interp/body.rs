@@ -31,7 +31,7 @@ pub struct Versions<'a> {
     pub errors: &'a Errors,
 }
 
-pub type Errors = std::cell::RefCell<BTreeSet<LeafId>>;
+pub(crate) type Errors = std::cell::RefCell<BTreeSet<LeafId>>;
 
 /// All versions of state at some point of a tick.
 #[derive(Clone, Copy)]
@@ -42,14 +42,14 @@ pub struct World<'a> {
     pub last: &'a Facts,
     pub kept: &'a Facts,
     /// The derivation counts of events, where needed.
-    pub derivations: &'a Derivations,
+    pub(crate) derivations: &'a Derivations,
     /// The expressions that have had an arithmetic error in this tick.
     pub errors: &'a Errors,
 }
 
 /// A tick's arguments.
 #[derive(Clone, Copy)]
-pub struct Moment {
+pub(crate) struct Moment {
     pub args: TickArgs,
     pub incarnation: u64,
     pub tick: u64,
@@ -57,10 +57,10 @@ pub struct Moment {
 
 /// The variables of one combination, in the order in which they were bound.
 #[derive(Clone, Debug)]
-pub struct Binding<'p> {
+pub(crate) struct Binding<'p> {
     vars: Vec<(&'p str, Value)>,
     /// The number of derivations: the product of the counts of the matched rows.
-    pub derivations: u32,
+    pub(crate) derivations: u32,
     /// The first column of the first positive event, from which generated ids take their route.
     key: Option<Value>,
     /// Whether that event has been matched yet.
@@ -89,7 +89,7 @@ impl<'p> Binding<'p> {
 
     /// The binding for values generated in an aggregated head: the group's variables, sorted by name. It has no driving
     /// event.
-    pub fn of_group(&self, group: &BTreeSet<&str>) -> Binding<'p> {
+    pub(crate) fn of_group(&self, group: &BTreeSet<&str>) -> Binding<'p> {
         let mut vars: Vec<_> = self.vars.iter().filter(|(n, _)| group.contains(n)).cloned().collect();
         vars.sort_by_key(|(n, _)| *n);
         Binding { vars, key: None, driven: true, derivations: 1 }
@@ -115,13 +115,13 @@ fn is_bound(atom: &Atom, binding: &Binding<'_>) -> bool {
 
 const NO_ROWS: &BTreeSet<Row> = &BTreeSet::new();
 
-pub fn rows_of(facts: &Facts, rel: RelId) -> &BTreeSet<Row> {
+pub(crate) fn rows_of(facts: &Facts, rel: RelId) -> &BTreeSet<Row> {
     facts.get(&rel).unwrap_or(NO_ROWS)
 }
 
 /// Whether a rule can be skipped: one of its leading atoms has no rows, so it derives and evaluates nothing. That is
 /// true of most rules in a tick.
-pub fn is_idle(rule: &Rule, now: &Facts) -> bool {
+pub(crate) fn is_idle(rule: &Rule, now: &Facts) -> bool {
     let mut atoms = rule
         .body
         .iter()
@@ -134,7 +134,12 @@ impl Program {
     ///
     /// If the prefix of an `on` block generates a value, the prefix acts as one event that all rules of the block see.
     /// Its bindings are then a set, and its expressions generate the same values as in the block's first rule.
-    pub fn solve_rule<'p>(&'p self, rule: &'p Rule, world: &World<'_>, moment: Moment) -> Vec<Binding<'p>> {
+    pub(crate) fn solve_rule<'p>(
+        &'p self,
+        rule: &'p Rule,
+        world: &World<'_>,
+        moment: Moment,
+    ) -> Vec<Binding<'p>> {
         if is_idle(rule, world.now) || self.lacks_event(rule, world, moment) {
             return Vec::new();
         }
@@ -201,7 +206,12 @@ impl Program {
     }
 
     /// All combinations that satisfy a body.
-    pub fn solve<'p>(&'p self, body: &'p [Literal], world: &World<'_>, moment: Moment) -> Vec<Binding<'p>> {
+    pub(crate) fn solve<'p>(
+        &'p self,
+        body: &'p [Literal],
+        world: &World<'_>,
+        moment: Moment,
+    ) -> Vec<Binding<'p>> {
         self.solve_from(vec![Binding::empty()], body, world, moment)
     }
 
@@ -502,7 +512,7 @@ fn generates_values(body: &[Literal]) -> bool {
 
 /// Maps each expression in an `on` block's prefix to the same expression in the block's first rule. Every rule has its
 /// own copy of the prefix, with its own leaf ids.
-pub fn same_generators(protocol: &Protocol) -> BTreeMap<LeafId, LeafId> {
+pub(crate) fn same_generators(protocol: &Protocol) -> BTreeMap<LeafId, LeafId> {
     let mut first: BTreeMap<GroupId, Vec<&Expr>> = BTreeMap::new();
     let mut same = BTreeMap::new();
     for rule in &protocol.rules {

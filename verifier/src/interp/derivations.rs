@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The number of derivations of each row, by event. Rows of relations that are absent count once.
-pub type Derivations = BTreeMap<RelId, BTreeMap<Row, u32>>;
+pub(crate) type Derivations = BTreeMap<RelId, BTreeMap<Row, u32>>;
 
 /// Adds to a derivation count, saturating at [`MAX_DERIVATIONS`].
 pub fn add(to: &mut u32, more: u32) {
@@ -61,7 +61,12 @@ impl Program {
 
     /// Counts the derivations of each event in a tick whose fixpoint is known. `scheduled` holds the counts from the
     /// last tick's `<+`.
-    pub fn derivations(&self, scheduled: &Derivations, world: &World<'_>, moment: Moment) -> Derivations {
+    pub(crate) fn derivations(
+        &self,
+        scheduled: &Derivations,
+        world: &World<'_>,
+        moment: Moment,
+    ) -> Derivations {
         let nothing = || self.counted.iter().map(|rel| (*rel, BTreeMap::new())).collect::<Derivations>();
         let mut derivations = nothing();
         if !self.counted.iter().any(|rel| world.now.contains_key(rel)) {
@@ -94,7 +99,7 @@ impl Program {
 /// It may undercount in the later ticks of a macro-step. If a deletion makes a view row false and an insertion makes it
 /// true again in the same tick, the row is not recognized as new.
 #[derive(Clone)]
-pub struct DerivationCounter {
+pub(crate) struct DerivationCounter {
     program: Arc<Program>,
     /// The state relations that are read through `old` or `new`.
     reads: BTreeSet<RelId>,

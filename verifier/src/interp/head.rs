@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The rows that a rule derives, each with its number of derivations. A row holds the values of the head's expressions,
 /// with `None` for `_` in a deletion.
-pub type HeadRows = BTreeMap<Vec<Option<Value>>, u32>;
+pub(crate) type HeadRows = BTreeMap<Vec<Option<Value>>, u32>;
 
 /// Rows of a head that has no `_`.
 pub fn rows(rows: HeadRows) -> impl Iterator<Item = (Row, u32)> {
@@ -23,7 +23,7 @@ pub fn rows(rows: HeadRows) -> impl Iterator<Item = (Row, u32)> {
 impl Program {
     /// All rows of a rule's head. `exprs` are the head's expressions, in the order in which the caller wants the
     /// columns.
-    pub fn head_rows(
+    pub(crate) fn head_rows(
         &self,
         rule: &Rule,
         exprs: &[Option<&Expr>],

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 impl Program {
     /// The role's state machines, in their initial state.
-    pub fn fresh_machines(&self) -> BTreeMap<MachineId, MachineState> {
+    pub(crate) fn fresh_machines(&self) -> BTreeMap<MachineId, MachineState> {
         crate::machines::fresh(&self.protocol, self.role, &*self.leaves)
     }
 
@@ -29,7 +29,7 @@ impl Program {
     }
 
     /// Adds the state machines' outputs to *now*. Called once all their inputs are final.
-    pub fn give_outputs(
+    pub(crate) fn give_outputs(
         &self,
         outputs: &[RelId],
         machines: &BTreeMap<MachineId, MachineState>,
@@ -64,7 +64,7 @@ impl Program {
     }
 
     /// The state machines after a tick.
-    pub fn advance_machines(
+    pub(crate) fn advance_machines(
         &self,
         machines: &BTreeMap<MachineId, MachineState>,
         now: &Facts,

@@ -51,8 +51,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use timers::Waits;
 
-pub use crate::engine::MAX_DERIVATIONS;
-pub use derivations::DerivationCounter;
+pub(crate) use crate::engine::MAX_DERIVATIONS;
+pub(crate) use derivations::DerivationCounter;
 
 /// The reference interpreter of one node.
 #[derive(Clone)]
@@ -83,7 +83,7 @@ pub struct Interp {
 }
 
 /// Rows, each with a rule that derived or deleted it. A `None` column stands for `_` in a deletion.
-pub type Origins = BTreeSet<(RuleId, Vec<Option<Value>>)>;
+pub(crate) type Origins = BTreeSet<(RuleId, Vec<Option<Value>>)>;
 
 /// A copy of a node's durable state machines.
 #[derive(Clone, Default)]
@@ -100,15 +100,15 @@ pub(crate) struct Program {
     /// `<=` rules by stratum.
     pub strata: Vec<strata::Stratum>,
     /// See [`body::same_generators`].
-    pub same_generator: BTreeMap<LeafId, LeafId>,
+    pub(crate) same_generator: BTreeMap<LeafId, LeafId>,
     /// The events whose derivations are counted: see [`derivations`].
     pub counted: BTreeSet<RelId>,
     /// A tick fails if a relation has more rows than this.
     pub bound: usize,
     /// Whether `forget` rules skip some events: see [`anabranch_core::node::Node::lazy`].
-    pub lazy: bool,
+    pub(crate) lazy: bool,
     /// See [`Interp::generate_from`].
-    pub generating: Option<BTreeSet<String>>,
+    pub(crate) generating: Option<BTreeSet<String>>,
     /// The expressions whose arithmetic errors stop the node. The language defines them by an analysis, which plans share.
     pub stopping: OnceLock<BTreeSet<LeafId>>,
 }
@@ -172,7 +172,7 @@ impl Interp {
 
     /// Sets whether `forget` rules skip some of their events: see [`anabranch_core::node::Node::lazy`]. Call it before
     /// the first copy is made.
-    pub fn lazy(&mut self, on: bool) {
+    pub(crate) fn lazy(&mut self, on: bool) {
         Arc::get_mut(&mut self.program).expect("no copy has been made").lazy = on;
     }
 
@@ -214,12 +214,12 @@ impl Interp {
     }
 
     /// Starts recording which rule derives which row.
-    pub fn note_origins(&mut self) {
+    pub(crate) fn note_origins(&mut self) {
         self.origins = Some(Default::default());
     }
 
     /// The origins of the last tick's rows: its own `<=` rules, and the `<+` and `<-` rules of the tick before.
-    pub fn origins(&self) -> &Origins {
+    pub(crate) fn origins(&self) -> &Origins {
         static NONE: Origins = Origins::new();
         self.origins.as_ref().map_or(&NONE, |[now, _]| now)
     }

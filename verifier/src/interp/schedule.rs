@@ -16,15 +16,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The insertions, deletions, messages and responses that a tick's rules request.
 #[derive(Default, Debug)]
-pub struct Effects {
+pub(crate) struct Effects {
     /// Rows of *now* that `<-` rules match.
     deleted: Facts,
     /// `<+` rows of tables.
-    pub inserted: Facts,
+    pub(crate) inserted: Facts,
     /// `<+` rows of events: events of the next tick.
     pub events: Facts,
     /// The derivation counts of `events`, where needed.
-    pub derivations: Derivations,
+    pub(crate) derivations: Derivations,
     /// The messages, each with its number of derivations.
     pub sent: BTreeMap<Sent, u32>,
     pub answered: BTreeSet<Answered>,
@@ -32,7 +32,7 @@ pub struct Effects {
 
 impl Program {
     /// Evaluates in *now* the rules that `which` selects, except for `<=` rules.
-    pub fn effects(
+    pub(crate) fn effects(
         &self,
         world: &World<'_>,
         moment: Moment,
@@ -118,7 +118,7 @@ impl Program {
     }
 
     /// The number of rows that each rule selected by `which` derives.
-    pub fn row_counts(
+    pub(crate) fn row_counts(
         &self,
         world: &World<'_>,
         moment: Moment,

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// The rules and state machine outputs that are evaluated together.
 #[derive(Clone, Default, Debug)]
-pub struct Stratum {
+pub(crate) struct Stratum {
     /// `<=` rules.
     pub rules: Vec<RuleId>,
     /// The output relations of state machines.
@@ -24,7 +24,7 @@ pub struct Stratum {
 /// The relation of this name depends on itself through a strict read.
 #[derive(Debug, thiserror::Error)]
 #[error("`{0}` reads itself strictly")]
-pub struct NotStratified(String);
+pub(crate) struct NotStratified(String);
 
 /// Groups the `<=` rules of a role by the stratum of their heads. An error names a relation that reads itself strictly.
 pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, NotStratified> {

@@ -6,7 +6,7 @@ use anabranch_lang::ir::*;
 
 /// The existing row that has the same key as an inserted row, but another value.
 #[derive(Debug)]
-pub struct Conflict(pub Row);
+pub(crate) struct Conflict(pub Row);
 
 impl Program {
     /// Inserts a row into a relation, as `<=` does, and returns whether that changed anything. Lattice columns are
@@ -38,12 +38,12 @@ impl Program {
 }
 
 /// Whether a relation has lattice columns. If so, all its non-key columns are lattice columns.
-pub fn is_lattice(relation: &Relation) -> bool {
+pub(crate) fn is_lattice(relation: &Relation) -> bool {
     relation.columns.iter().any(|c| c.lattice.is_some())
 }
 
 /// Whether two rows agree in what identifies a row: the key columns, all columns that do not merge, or the whole row.
-pub fn same_key(relation: &Relation, a: &Row, b: &Row) -> bool {
+pub(crate) fn same_key(relation: &Relation, a: &Row, b: &Row) -> bool {
     match relation.key {
         _ if is_lattice(relation) => {
             (0..a.len()).all(|i| relation.columns[i].lattice.is_some() || a[i] == b[i])

@@ -31,7 +31,7 @@ fn nested<'e>(e: &'e Expr, out: &mut Vec<&'e Expr>) {
 }
 
 /// Appends all expressions of a body, with those in holes, in a fixed order.
-pub fn exprs_of<'e>(body: &'e [Literal], out: &mut Vec<&'e Expr>) {
+pub(crate) fn exprs_of<'e>(body: &'e [Literal], out: &mut Vec<&'e Expr>) {
     for literal in body {
         match literal {
             Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => nested(e, out),
@@ -52,7 +52,7 @@ pub fn lookups(e: &Expr) -> Vec<(RelId, &[Expr])> {
 }
 
 /// The outermost expressions of a head.
-pub fn head_exprs(head: &Head) -> Vec<&Expr> {
+pub(crate) fn head_exprs(head: &Head) -> Vec<&Expr> {
     match head {
         Head::Now { args, .. } | Head::Next { args, .. } => args.iter().collect(),
         Head::Delete { args, .. } => args.iter().flatten().collect(),

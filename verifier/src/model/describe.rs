@@ -32,7 +32,7 @@ impl World {
     }
 
     /// Lists the nodes' rows after `moves`, a few for each relation. Returns an empty string if a move fails.
-    pub fn rows_after(&mut self, moves: &[Move]) -> String {
+    pub(crate) fn rows_after(&mut self, moves: &[Move]) -> String {
         const SHOWN: usize = 8;
         let first = self.first();
         let Some(state) = moves.iter().try_fold(first, |state, chosen| self.make(&state, chosen)?.state.ok())

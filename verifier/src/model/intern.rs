@@ -114,12 +114,12 @@ impl Facts {
     }
 
     /// The number of instances that are excluded from renaming.
-    pub fn pinned_instances(&self) -> usize {
+    pub(crate) fn pinned_instances(&self) -> usize {
         self.pinned.iter().filter(|atom| matches!(self.atoms.get(**atom), Atom::Instance(..))).count()
     }
 
     /// Whether anything may be renamed.
-    pub fn renames(&self) -> bool {
+    pub(crate) fn renames(&self) -> bool {
         self.opaque || self.symmetric.iter().any(Option::is_some)
     }
 

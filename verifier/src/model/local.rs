@@ -94,7 +94,7 @@ pub(crate) struct Step {
     /// The resulting state, or the error of the last tick.
     pub next: Result<u32, String>,
     /// For each tick but the last: the state after a crash that follows it.
-    pub crashed: Vec<u32>,
+    pub(crate) crashed: Vec<u32>,
     /// The number of variants, such as which of a tick's responses to one request arrives first.
     pub orders: u32,
 }
@@ -107,9 +107,9 @@ pub(crate) struct TickOut {
     /// The responses: client, [attempt](World::op_of), and interned response.
     pub answered: Vec<(u32, u32, u32)>,
     /// The redirects: client, attempt, and target instance.
-    pub redirected: Vec<(u32, u32, u32)>,
+    pub(crate) redirected: Vec<(u32, u32, u32)>,
     /// Calls and durable events.
-    pub effects: Vec<(RelId, Row)>,
+    pub(crate) effects: Vec<(RelId, Row)>,
 }
 
 /// The cache of all node states seen so far, and of their macro-steps.
@@ -171,7 +171,7 @@ impl Locals {
     }
 
     /// Clears all cached states, which invalidates their numbers.
-    pub fn forget_states(&mut self) {
+    pub(crate) fn forget_states(&mut self) {
         self.forget_steps();
         self.numbers.clear();
         self.fresh.clear();

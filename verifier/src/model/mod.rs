@@ -52,7 +52,7 @@ mod error;
 mod external;
 pub mod flow;
 pub mod history;
-pub mod intern;
+pub(crate) mod intern;
 pub mod local;
 pub mod moves;
 pub mod retries;
@@ -80,7 +80,7 @@ use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
 /// The cost of running a macro-step on an engine, in units of moves whose result is cached.
-pub const STEP: usize = 50;
+pub(crate) const STEP: usize = 50;
 
 /// A system with its clients, and the caches that all states of a search share.
 pub struct World {
@@ -113,7 +113,7 @@ pub struct World {
     /// Requests after which a long run was too large to continue.
     pub(crate) too_large: BTreeSet<String>,
     /// The cost limit of a search, in moves. A macro-step that an engine has to run counts as [`STEP`].
-    pub cost_limit: usize,
+    pub(crate) cost_limit: usize,
     checked: FxHashMap<Vec<u32>, Option<usize>>,
     /// For each property, a bit set of the atoms that have matched a row in the checked states.
     pub(crate) matched: Vec<u64>,

@@ -74,7 +74,7 @@ impl Move {
     }
 
     /// Whether the move includes a crash.
-    pub fn is_fault(&self) -> bool {
+    pub(crate) fn is_fault(&self) -> bool {
         matches!(self, Move::Crash { .. } | Move::Tick { crash: Some(_), .. })
     }
 }

@@ -12,7 +12,7 @@ pub struct Flight {
 
 /// The state of a client.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct ClientState {
+pub(crate) struct ClientState {
     /// The index of the current operation. Equals the number of operations once the client has finished.
     pub(crate) op: u32,
     /// Bit set of the nodes that have received the request in their current incarnation.

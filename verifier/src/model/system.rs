@@ -90,13 +90,13 @@ pub struct Scope {
     pub limits_after_crash: BTreeMap<String, u32>,
     /// Whether the limits ignore rows that fire while something is in flight and have no effect, as at a frozen
     /// partition.
-    pub spare_idle: bool,
+    pub(crate) spare_idle: bool,
     /// The role whose nodes may crash, including its parts. `None` means any role.
     pub crashing_role: Option<String>,
     /// Whether nodes crash only while nothing is in flight.
-    pub quiescent_crashes: bool,
+    pub(crate) quiescent_crashes: bool,
     /// Whether clients may be slow to send, retry and time out, so that timers do not wait for them.
-    pub slow_clients: bool,
+    pub(crate) slow_clients: bool,
     /// How often a waiting client retries a `resend` request while nothing else is in flight. Retries that were
     /// redirected do not count.
     pub repeats: u32,
@@ -112,7 +112,7 @@ pub struct Scope {
     /// The number of seeds tried for ticks that use `choose`, `index()` or `random()`.
     pub seeds: u32,
     /// The number of values that `random()` may return in a search from source.
-    pub random_values: u32,
+    pub(crate) random_values: u32,
     /// Whether clients send, and the clock advances, only when no node has any input other than timer rows.
     pub settled: bool,
     /// The milliseconds by which the clock advances between each response and that client's next request.
@@ -276,7 +276,7 @@ impl System {
 
     /// Switches to the plan executor, which reports the firings of all rules, and lets two protocols generate the same
     /// random values.
-    pub fn on_executor(self) -> System {
+    pub(crate) fn on_executor(self) -> System {
         self.executed(true)
     }
 
@@ -421,7 +421,7 @@ impl System {
     }
 
     /// Makes an arithmetic error halt its node. Comparisons do not use this, since the language defines that case.
-    pub fn halting_on_arithmetic_errors(self) -> System {
+    pub(crate) fn halting_on_arithmetic_errors(self) -> System {
         let maker = self.maker.clone();
         let maker: Maker = Arc::new(move |setup| {
             let mut engine = maker(setup);
@@ -445,7 +445,7 @@ impl System {
     }
 
     /// Whether some rule calls `random()`.
-    pub fn calls_random(&self) -> bool {
+    pub(crate) fn calls_random(&self) -> bool {
         (0..self.protocol.roles.len() as u32)
             .any(|role| super::flow::calls_random(&self.protocol, RoleId(role)))
     }
@@ -492,7 +492,7 @@ impl System {
     }
 
     /// An empty set of properties.
-    pub fn no_properties(&self) -> Properties {
+    pub(crate) fn no_properties(&self) -> Properties {
         let mut protocol = (*self.protocol).clone();
         protocol.invariants.clear();
         Properties::new(Arc::new(protocol), self.leaves.clone(), self.layout.clone(), self.params.clone())

@@ -59,7 +59,7 @@ pub struct Witness {
     /// One row per positive atom.
     pub rows: Vec<Held>,
     /// The values of the sums and counts in its conditions.
-    pub totals: Vec<Value>,
+    pub(crate) totals: Vec<Value>,
 }
 
 /// A violation: the body of a `never` property held.
@@ -116,7 +116,7 @@ impl Properties {
     }
 
     /// Sets the source location of each rule, for rules that were parsed from a copy of their source.
-    pub fn with_places(self, places: Vec<String>) -> Properties {
+    pub(crate) fn with_places(self, places: Vec<String>) -> Properties {
         Properties { places, ..self }
     }
 
@@ -178,7 +178,7 @@ impl Properties {
 
     /// The atoms of a property that never matched a row. `matched` comes from [`Monitor::matched`]. A property that
     /// forbids single rows (`never late(t) <= late(t) at _`) reports none, because a correct run has no such row.
-    pub fn unmatched_atoms(&self, property: usize, matched: u64) -> Vec<String> {
+    pub(crate) fn unmatched_atoms(&self, property: usize, matched: u64) -> Vec<String> {
         let invariant = &self.protocol.invariants[property];
         if let [Literal::Atom(_)] = &invariant.body[..] {
             return Vec::new();
@@ -191,7 +191,7 @@ impl Properties {
     }
 
     /// Whether the property is a vacuous `never`: none of its atoms ever matched a row.
-    pub fn is_untested(&self, property: usize, matched: u64) -> bool {
+    pub(crate) fn is_untested(&self, property: usize, matched: u64) -> bool {
         self.of(property).1 == PropertyKind::Never
             && matched == 0
             && !self.unmatched_atoms(property, matched).is_empty()
@@ -313,7 +313,7 @@ impl Properties {
     }
 
     /// Whether the parameters alone make a condition of `rule` false.
-    pub fn is_switched_off(&self, rule: &Rule) -> bool {
+    pub(crate) fn is_switched_off(&self, rule: &Rule) -> bool {
         let is_false = |e: &Expr| {
             e.tokens.stream().to_string() != "false" && self.constant(e) == Some(Value::Bool(false))
         };

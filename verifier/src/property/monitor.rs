@@ -16,7 +16,7 @@ pub struct Change {
     /// One of [`Properties::reads`].
     pub rel: RelId,
     /// The inserted rows, in sorted order.
-    pub inserted: Vec<Row>,
+    pub(crate) inserted: Vec<Row>,
     /// The removed rows.
     pub deleted: Vec<Row>,
 }
@@ -80,7 +80,7 @@ impl<'p> Monitor<'p> {
     }
 
     /// Supplies the rows that nodes have before any input: the initial values of variables.
-    pub fn begins_with(&mut self, rows: impl Fn(NodePosition) -> Facts) {
+    pub(crate) fn begins_with(&mut self, rows: impl Fn(NodePosition) -> Facts) {
         let properties = self.properties;
         let once = |i: &usize| matches!(properties.of(*i).1, PropertyKind::Eventually { always: false, .. });
         for i in (0..properties.len()).filter(once) {
@@ -93,7 +93,7 @@ impl<'p> Monitor<'p> {
 
     /// Whether the property is an `eventually` without `always` that already holds in the initial state, as "no work is
     /// left" does.
-    pub fn holds_initially(&self, property: usize) -> bool {
+    pub(crate) fn holds_initially(&self, property: usize) -> bool {
         self.of_nothing.contains(&property)
     }
 
@@ -107,7 +107,7 @@ impl<'p> Monitor<'p> {
 
     /// Records that faults have stopped. `eventually` properties are evaluated from now on, starting with the current
     /// state.
-    pub fn faults_stopped(&mut self) {
+    pub(crate) fn faults_stopped(&mut self) {
         self.calm = true;
         let eventually = |i: &usize| matches!(self.properties.of(*i).1, PropertyKind::Eventually { .. });
         let judged = (0..self.properties.len()).filter(eventually).filter(|i| !self.lacks_nodes(*i));
@@ -161,7 +161,7 @@ impl<'p> Monitor<'p> {
     /// The `eventually` properties known to hold. One that has `always`, or that
     /// [holds initially](Monitor::holds_initially), must hold now. Any other must have held at some time since faults
     /// stopped.
-    pub fn holding(&self) -> &BTreeSet<usize> {
+    pub(crate) fn holding(&self) -> &BTreeSet<usize> {
         &self.holding
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// The starting point of a search: a positive atom, by its position in the body, and a row that it must match.
 #[derive(Clone, Copy)]
-pub struct Driver<'a> {
+pub(crate) struct Driver<'a> {
     pub atom: usize,
     pub node: usize,
     pub row: &'a Row,

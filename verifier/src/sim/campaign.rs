@@ -60,7 +60,7 @@ impl Default for Options {
 }
 
 /// The default budget for shrinking, in events.
-pub const SHRINK: u64 = 10_000_000;
+pub(crate) const SHRINK: u64 = 10_000_000;
 
 /// Maximum number of times that a run is repeated with more faults to reach `least_faults`.
 const MORE_FAULTS: u64 = 20;
@@ -206,7 +206,7 @@ pub struct Report {
     /// Faults that happened in each run.
     pub fault_counts: Distribution,
     /// The first seed whose run fell short of [`Options::least_faults`] or [`Options::least_answered`].
-    pub below_minimum: Option<u64>,
+    pub(crate) below_minimum: Option<u64>,
     /// Faults that actually happened.
     pub faults: Tally,
     /// `sometimes` and `eventually` properties that held in some run.
@@ -214,7 +214,7 @@ pub struct Report {
     /// All `sometimes` properties.
     pub sometimes: BTreeSet<String>,
     /// The campaign's coverage of the protocol.
-    pub coverage: Coverage,
+    pub(crate) coverage: Coverage,
     /// Requests, nodes and rules that were never exercised. These do not fail the campaign.
     pub untried: Vec<Untried>,
     /// Requested faults that cannot happen in this deployment.

@@ -87,7 +87,7 @@ impl Client {
     }
 
     /// Whether a request is from this client. Its sessions differ only in their upper half.
-    pub fn has_sent(&self, req: Req) -> bool {
+    pub(crate) fn has_sent(&self, req: Req) -> bool {
         u64::from(req.session as u32) == self.session
     }
 

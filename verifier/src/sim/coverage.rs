@@ -42,7 +42,7 @@ impl UntriedKind {
 
 /// The coverage of one or several runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Coverage {
+pub(crate) struct Coverage {
     /// By receiver and sender: whether a message or request was delivered. All clients count as one sender, after the
     /// nodes.
     met: Vec<bool>,
@@ -123,7 +123,7 @@ impl Coverage {
     /// 1. Vacuous `never` properties: none of their atoms ever matched.
     /// 2. `never` properties of which only some atoms matched, and `eventually` properties. Here the missing rows may
     ///    be exactly what the property forbids.
-    pub fn unexercised_properties(&self, tester: &Tester) -> [Vec<String>; 2] {
+    pub(crate) fn unexercised_properties(&self, tester: &Tester) -> [Vec<String>; 2] {
         let properties = tester.properties();
         let mut out = [Vec::new(), Vec::new()];
         for i in 0..properties.len() {

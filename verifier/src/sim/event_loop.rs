@@ -83,18 +83,18 @@ pub(super) struct Cut {
     pub from: Vec<u32>,
     pub to: Vec<u32>,
     pub both: bool,
-    pub has_blocked: bool,
+    pub(crate) has_blocked: bool,
 }
 
 pub(super) struct World<'a> {
     pub protocol: &'a dyn Protocol,
     pub plan: &'a Plan,
     pub shapes: &'a Shapes,
-    pub now_us: u64,
-    pub heap: BinaryHeap<Entry>,
+    pub(crate) now_us: u64,
+    pub(crate) heap: BinaryHeap<Entry>,
     pub number: u64,
     pub names: Arc<[String]>,
-    pub homes: Vec<Home>,
+    pub(crate) homes: Vec<Home>,
     pub clients: Vec<Client>,
     /// For each client: its latest call, and the request numbers under which nodes received it and did not redirect it.
     pub taken: Vec<(u64, Vec<u64>)>,
@@ -102,7 +102,7 @@ pub(super) struct World<'a> {
     pub answered: Vec<(u32, u64)>,
     pub links: Vec<Link>,
     /// The index into `links` for each pair of endpoints. `u32::MAX` for pairs that never communicate.
-    pub link_at: Vec<u32>,
+    pub(crate) link_at: Vec<u32>,
     pub connections: Vec<Connection>,
     /// The number of active partitions between each pair of endpoints.
     pub cut: Vec<u16>,
@@ -111,11 +111,11 @@ pub(super) struct World<'a> {
     pub holds: Vec<&'a Fault>,
     pub outcome: Outcome,
     pub checks: Checks<'a>,
-    pub tracer: Option<Tracer>,
-    pub shadow: Option<Box<Shadow>>,
+    pub(crate) tracer: Option<Tracer>,
+    pub(crate) shadow: Option<Box<Shadow>>,
     pub copies: Option<Copies>,
     /// The run is stopped after this number of events.
-    pub most_events: u64,
+    pub(crate) most_events: u64,
     /// For each keyed message: the key's length, and the row seen for each key. A key's row must never differ within a
     /// shard.
     pub keyed: BTreeMap<String, (usize, RowsByKey)>,
@@ -123,9 +123,9 @@ pub(super) struct World<'a> {
     /// Clients that are not done.
     pub busy: u32,
     /// Groups of nodes that share fate.
-    pub fates: Vec<Vec<NodeIndex>>,
+    pub(crate) fates: Vec<Vec<NodeIndex>>,
     /// An injected bug: nodes that share fate tick without waiting for each other.
-    pub skips_barrier: bool,
+    pub(crate) skips_barrier: bool,
     /// The pool of results for external calls, created at the first call.
     pub results: Option<Pool>,
     calm: bool,
@@ -217,7 +217,7 @@ impl<'a> World<'a> {
         self.plan.layout.position(NodeIndex(node)).expect("a node of the layout").role
     }
 
-    pub fn new_node(&self, node: u32, incarnation: u64, replaced: bool) -> Box<dyn Node> {
+    pub(crate) fn new_node(&self, node: u32, incarnation: u64, replaced: bool) -> Box<dyn Node> {
         let position = self.plan.layout.position(NodeIndex(node)).expect("a node of the layout");
         let (layout, params) = (self.plan.layout.clone(), self.plan.params.clone());
         // Use hashed ids, so that a run is the same with and without the interpreter.
@@ -463,7 +463,7 @@ impl<'a> World<'a> {
     }
 
     /// Passes a node's durable events to the checks, now that they are fsynced.
-    pub fn deliver_events(&mut self, node: u32, events: &Batch) {
+    pub(crate) fn deliver_events(&mut self, node: u32, events: &Batch) {
         let mut start = 0;
         for &end in &events.ends {
             let bytes = &events.bytes[start..end as usize];
@@ -533,7 +533,7 @@ impl<'a> World<'a> {
     }
 
     /// Records that a node is down until its restart.
-    pub fn went_down(&mut self) {
+    pub(crate) fn went_down(&mut self) {
         self.down += 1;
     }
 }

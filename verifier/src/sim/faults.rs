@@ -207,7 +207,7 @@ impl Faults {
     }
 
     /// Removes the kinds that cannot affect the protocol in its deployment, and returns the reasons.
-    pub fn leave_out(&mut self, tester: &Tester, speculates: bool) -> Vec<String> {
+    pub(crate) fn leave_out(&mut self, tester: &Tester, speculates: bool) -> Vec<String> {
         let ir = tester.ir();
         let sends = ir.rules.iter().any(|rule| matches!(rule.head, Head::Send { .. }));
         let logs = |r: &Relation| r.durable || r.delivery.logged;

@@ -47,7 +47,7 @@ pub struct Counterexample {
     /// The run's faults.
     pub faults: Vec<Fault>,
     /// The clients' timeout, in virtual microseconds.
-    pub patience_us: u64,
+    pub(crate) patience_us: u64,
     /// How long a run may last after its faults.
     pub settle_us: u64,
     /// Requests that may stay unanswered.

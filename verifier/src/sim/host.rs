@@ -54,7 +54,7 @@ pub(super) struct Shell {
     /// An injected bug: every record is reported as durable at once.
     early: bool,
     /// Nodes that the host is dialling, with the connection's number.
-    pub dialled: Vec<(u32, usize)>,
+    pub(crate) dialled: Vec<(u32, usize)>,
     /// Connections that the host has closed.
     pub closed: Vec<Sock>,
     durable_events: Vec<Batch>,
@@ -114,17 +114,17 @@ impl Environment for Shell {
 pub(super) struct Home {
     /// The running incarnation. `None` while the node is down, and taken out temporarily during its rounds.
     pub running: Option<Box<Host<Shell>>>,
-    pub boot: u64,
+    pub(crate) boot: u64,
     pub incarnation: u64,
     /// Counts crashes, so that events for an earlier incarnation can be recognized.
-    pub crash_count: u32,
+    pub(crate) crash_count: u32,
     /// Once this incarnation has ticked: the members of its group that have ticked while it ran.
-    pub ticked_beside: Option<Vec<u32>>,
+    pub(crate) ticked_beside: Option<Vec<u32>>,
     pub disk: SimDisk,
     /// Connections with something to read.
     pub ready: Vec<u32>,
     pub written: Written,
-    pub round_at: Option<u64>,
+    pub(crate) round_at: Option<u64>,
     /// Whether the last tick deferred another one.
     deferred: bool,
     /// Some due timers did not fire.
@@ -132,10 +132,10 @@ pub(super) struct Home {
     /// External calls started in this incarnation.
     calls: u64,
     /// A pending crash: its crash point, whether it is a power loss, and the downtime.
-    pub pending_crash: Option<(Point, bool, u64)>,
+    pub(crate) pending_crash: Option<(Point, bool, u64)>,
     /// Active faults, each as (end time, extra delay).
     pub slow: Option<(u64, u64)>,
-    pub disk_slow: Option<(u64, u64)>,
+    pub(crate) disk_slow: Option<(u64, u64)>,
     pub reorder: Option<(u64, u64)>,
     /// The node's clock: a virtual time, the clock's reading at that time, and its drift in parts per thousand.
     pub clock: (u64, u64, i64),
@@ -173,7 +173,7 @@ impl Home {
         }
     }
 
-    pub fn clock_us(&self, now_us: u64) -> u64 {
+    pub(crate) fn clock_us(&self, now_us: u64) -> u64 {
         let (since, reading_us, rate) = self.clock;
         let passed = now_us - since;
         reading_us + passed.saturating_add_signed(passed as i64 * rate / 1000)

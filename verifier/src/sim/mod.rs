@@ -42,7 +42,7 @@ pub mod faults;
 pub mod file;
 pub mod kv;
 
-pub mod coverage;
+pub(crate) mod coverage;
 mod host;
 mod net;
 pub mod outage;
@@ -59,7 +59,8 @@ mod tracer;
 pub mod workload;
 
 pub use client::{Call, End};
-pub use coverage::{Coverage, Untried, UntriedKind};
+pub(crate) use coverage::Coverage;
+pub use coverage::{Untried, UntriedKind};
 pub use faults::{Fault, FaultKind, Faults, Kind, Tally};
 pub use oracle::{Check, RunEnd, history};
 pub use plan::{Ask, Plan, Runtime, Shape, Vary};
@@ -75,7 +76,7 @@ pub struct Outcome {
     /// Simulation events processed.
     pub events: u64,
     /// The cost of checking, in rows: the rows passed to properties, plus an equivalent for counting derivations.
-    pub checking_cost: u64,
+    pub(crate) checking_cost: u64,
     /// Messages received, including requests and replies.
     pub messages: u64,
     /// Ticks of all nodes.
@@ -87,7 +88,7 @@ pub struct Outcome {
     /// Times that a node was fenced, and discarded its later records.
     pub cut_off: u64,
     /// Durable events delivered to applications.
-    pub durable_events: u64,
+    pub(crate) durable_events: u64,
     /// Ticks that were compared with the interpreter.
     pub compared: u64,
     /// Faults that actually happened.
@@ -97,7 +98,7 @@ pub struct Outcome {
     /// The clients' requests and their outcomes.
     pub calls: Vec<Call>,
     /// The run's coverage of the protocol.
-    pub coverage: Coverage,
+    pub(crate) coverage: Coverage,
     /// The `sometimes` and `eventually` properties that held, as indices into the protocol's list.
     pub held: Vec<usize>,
     /// The violation that ended the run, if any.

@@ -38,7 +38,7 @@ pub(super) struct Sock {
     input: VecDeque<Vec<u8>>,
     read: usize,
     /// The number of chunks that may be read before the next round.
-    pub may_read: usize,
+    pub(crate) may_read: usize,
     closed: bool,
     output: Vec<u8>,
     /// For a node's socket: the set in which it flags pending output, and the peer to flag.
@@ -51,7 +51,7 @@ pub(super) struct Written(Rc<Cell<u64>>);
 
 impl Sock {
     /// A client's socket, which may read all input at once.
-    pub fn eager() -> Sock {
+    pub(crate) fn eager() -> Sock {
         Sock { may_read: usize::MAX, ..Sock::default() }
     }
     /// The number of unread chunks.
@@ -124,7 +124,7 @@ pub(super) struct Direction {
 /// The link between two endpoints.
 pub(super) struct Link {
     /// Direction 0 goes from the lower endpoint to the higher one.
-    pub directions: [Direction; 2],
+    pub(crate) directions: [Direction; 2],
     /// Incremented whenever the link's connections break.
     epoch: u32,
     /// Connections that are neither broken nor closed at both ends.

@@ -106,7 +106,7 @@ pub fn history(plan: &Plan, calls: &[Call], shapes: &Shapes) -> History {
 }
 
 pub(super) struct View<'a> {
-    pub now_us: u64,
+    pub(crate) now_us: u64,
     pub layout: &'a Layout,
 }
 
@@ -128,20 +128,20 @@ pub(super) struct Checks<'p> {
     /// The requests that must be answered.
     answers: Vec<&'static str>,
     /// Times at which fenced nodes exited. These crashes are not in the plan.
-    pub cut_off_us: Vec<u64>,
+    pub(crate) cut_off_us: Vec<u64>,
     /// When the last node stopped by a fault restarted. A crash that waits for a crash point ends later than planned.
-    pub back_us: u64,
+    pub(crate) back_us: u64,
     patience_us: u64,
     /// The part of `patience_us` that must pass even if every `eventually` holds.
     least_us: u64,
     /// Rows passed to properties, as a measure of the cost of checking.
-    pub checking_cost: u64,
+    pub(crate) checking_cost: u64,
     /// The time since which each `eventually` has held.
     since_us: BTreeMap<usize, u64>,
     /// The `eventually` properties without `always` that are satisfied, and need not hold any longer.
     met: BTreeSet<usize>,
     /// Whether faults have stopped, and properties have been evaluated since.
-    pub is_calm: bool,
+    pub(crate) is_calm: bool,
     /// The time at which faults had stopped and clients were done. `u64::MAX` until then.
     pub rest_us: u64,
 }
@@ -214,17 +214,17 @@ impl<'p> Checks<'p> {
         });
     }
 
-    pub fn wants_ghosts(&self) -> bool {
+    pub(crate) fn wants_ghosts(&self) -> bool {
         self.ghosts
     }
 
     /// How long the run continues once clients are done and faults have stopped.
-    pub fn patience_us(&self) -> u64 {
+    pub(crate) fn patience_us(&self) -> u64 {
         self.patience_us
     }
 
     /// Whether a node stores all relations that properties read. If not (views that no rule probes), it must be traced.
-    pub fn sees(&self, role: u16, node: &dyn Node) -> bool {
+    pub(crate) fn sees(&self, role: u16, node: &dyn Node) -> bool {
         self.reads[usize::from(role)].iter().all(|(_, name)| node.some_rows(name, 0, 0).is_some())
     }
 
@@ -329,7 +329,7 @@ impl<'p> Checks<'p> {
         self.monitor.iter_mut().for_each(|monitor| monitor.requested(node as usize));
     }
 
-    pub fn durable_event(&mut self, node: u32, bytes: &[u8]) {
+    pub(crate) fn durable_event(&mut self, node: u32, bytes: &[u8]) {
         if self.own.is_empty() {
             return;
         }
@@ -407,7 +407,7 @@ impl<'p> Checks<'p> {
 
     /// Whether an `eventually` must be evaluated before the idle interval `idle_us`: the interval is long, or contains
     /// one of the property's deadlines.
-    pub fn is_timed(&self, idle_us: std::ops::Range<u64>) -> bool {
+    pub(crate) fn is_timed(&self, idle_us: std::ops::Range<u64>) -> bool {
         let Some(properties) = self.properties else { return false };
         (0..properties.len()).any(|i| {
             let PropertyKind::Eventually { within_ms, .. } = properties.of(i).1 else { return false };

@@ -28,7 +28,7 @@ pub struct Shape {
     /// The time after the faults for clients to finish and for `eventually` properties to hold.
     pub settle_us: u64,
     /// The clients' timeout. It is extended if the protocol's timers take longer.
-    pub patience_us: u64,
+    pub(crate) patience_us: u64,
     /// The kinds of faults.
     pub faults: Faults,
     /// Whether nodes speculate ([`Vary::speculates`]). `ANABRANCH_SPECULATIVE=1` makes this the default, so that all
@@ -159,7 +159,7 @@ impl Vary {
     };
 
     /// Whether the nodes of a role speculate.
-    pub fn role_speculates(&self, role: u16) -> bool {
+    pub(crate) fn role_speculates(&self, role: u16) -> bool {
         self.speculates && self.committing.unbounded_shr(role.into()) & 1 == 0
     }
 }
@@ -221,7 +221,7 @@ pub struct Plan {
     /// The maximum time that the run continues after `calm_us`.
     pub settle_us: u64,
     /// The clients' timeout.
-    pub patience_us: u64,
+    pub(crate) patience_us: u64,
     /// The variation apart from faults.
     pub vary: Vary,
     /// Bugs injected into the runtime.
@@ -313,7 +313,7 @@ impl Plan {
     }
 
     /// Adds more faults to the plan. `more` numbers the attempt, and selects the RNG stream.
-    pub fn more_faults(&mut self, protocol: &dyn Protocol, shape: &Shape, pace: &Pace, more: u64) {
+    pub(crate) fn more_faults(&mut self, protocol: &dyn Protocol, shape: &Shape, pace: &Pace, more: u64) {
         let (nodes, clients) = (self.layout.nodes(), self.clients.len() as u32);
         let mut rng = Rng::part(self.seed, 5 << 32 | more);
         let span = span(shape, pace, self.seed);

@@ -80,12 +80,12 @@ impl Shadow {
     }
 
     /// Makes the interpreters record which rule derived each row.
-    pub fn with_origins(mut self) -> Shadow {
+    pub(crate) fn with_origins(mut self) -> Shadow {
         self.nodes.iter_mut().for_each(|half| half.interp.note_origins());
         self
     }
 
-    pub fn origins(&self, node: u32) -> &Origins {
+    pub(crate) fn origins(&self, node: u32) -> &Origins {
         self.nodes[node as usize].interp.origins()
     }
 

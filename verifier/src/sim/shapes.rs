@@ -22,7 +22,7 @@ pub struct Shapes {
     /// The external functions that nodes call.
     pub calls: Vec<CallInfo>,
     /// Constants from which the results of external calls are generated.
-    pub constants: Constants,
+    pub(crate) constants: Constants,
 }
 
 fn by_tag<T>(items: Vec<T>, tag: impl Fn(&T) -> u16) -> Vec<Option<T>> {
@@ -63,7 +63,7 @@ impl Shapes {
     }
 
     /// Whether clients connect to a role.
-    pub fn meets_clients(&self, role: u16) -> bool {
+    pub(crate) fn meets_clients(&self, role: u16) -> bool {
         self.meets[usize::from(role)]
     }
 
@@ -73,7 +73,7 @@ impl Shapes {
     }
 
     /// The request at index `place` of `asked`.
-    pub fn request_at(&self, place: usize) -> &RequestInfo {
+    pub(crate) fn request_at(&self, place: usize) -> &RequestInfo {
         self.request(self.tags[place])
     }
 

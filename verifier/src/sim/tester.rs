@@ -151,7 +151,7 @@ impl Tester {
     }
 
     /// Whether the protocol permits `layout`.
-    pub fn allows(&self, layout: &Layout) -> bool {
+    pub(crate) fn allows(&self, layout: &Layout) -> bool {
         *layout == *self.layout || self.protocol.check(layout, &self.params).is_empty()
     }
 
@@ -187,7 +187,7 @@ impl Tester {
     }
 
     /// Whether runs are checked for the property with this name.
-    pub fn looks_for(&self, property: &str) -> bool {
+    pub(crate) fn looks_for(&self, property: &str) -> bool {
         self.is_built_in(property) || self.checks.iter().any(|make| make().name() == property)
     }
 
@@ -263,7 +263,7 @@ impl Tester {
 
     /// Like [`Tester::run_closely`], for at most `events` events. A run that hits the limit skips the end-of-run
     /// checks.
-    pub fn run_closely_for(&self, plan: &Plan, events: u64) -> Outcome {
+    pub(crate) fn run_closely_for(&self, plan: &Plan, events: u64) -> Outcome {
         self.go(plan, None, None, 1, events).0
     }
 

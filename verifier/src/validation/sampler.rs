@@ -76,7 +76,7 @@ impl<'a> Sampler<'a> {
     }
 
     /// Chooses the values of the next trial.
-    pub fn choose_values(&mut self, rng: &mut Rng) {
+    pub(crate) fn choose_values(&mut self, rng: &mut Rng) {
         self.range = rng.within(1, 4);
         let least = i128::from(rng.percent(25));
         self.ints = (least..).take(self.range).collect();

@@ -19,9 +19,9 @@ pub(super) const AHEAD_MS: [u64; 3] = [200, 700, 2000];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Constants {
     /// Integers, also negative ones.
-    pub ints: BTreeSet<i128>,
+    pub(crate) ints: BTreeSet<i128>,
     /// Strings.
-    pub strs: BTreeSet<String>,
+    pub(crate) strs: BTreeSet<String>,
     /// Durations.
     pub durations: BTreeSet<Duration>,
     /// Byte strings.
@@ -31,7 +31,7 @@ pub struct Constants {
     /// Whether rules read the clock, and so may compare an argument with it.
     pub clock: bool,
     /// The names of variables and columns that bound a range in a `for`. Such an argument determines a number of rows.
-    pub lengths: BTreeSet<String>,
+    pub(crate) lengths: BTreeSet<String>,
     /// Params that are numbers, or durations in milliseconds.
     params: BTreeMap<String, i128>,
     /// The factors by which names are multiplied: 1000 in `ttl * 1000` and in `Duration::from_secs(ttl)`.

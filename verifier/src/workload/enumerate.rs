@@ -15,11 +15,11 @@ pub(crate) struct Enumeration<'a> {
     pub protocol: &'a Protocol,
     pub layout: &'a Layout,
     /// The number of low bits of a route that are ignored when choosing a partition.
-    pub ignored_route_bits: u32,
+    pub(crate) ignored_route_bits: u32,
     /// All kinds of request.
     pub requests: &'a [Request],
     /// The requests that the user named. If there are any, no others are generated.
-    pub explicit: &'a [Call],
+    pub(crate) explicit: &'a [Call],
     /// The number of requests to generate, for all clients together.
     pub length: usize,
     pub clients: usize,

@@ -12,7 +12,7 @@
 //! [`shape`] derives the schemas of arguments for programs that are available only as source text.
 
 pub(crate) mod call;
-pub mod constants;
+pub(crate) mod constants;
 pub(crate) mod enumerate;
 pub(crate) mod explicit;
 pub mod pool;
@@ -25,7 +25,6 @@ mod value;
 pub use call::{Call, RequestError, response_part};
 pub use constants::Constants;
 pub use explicit::parse_requests;
-pub(crate) use pool::made_up_id;
-pub use pool::{BEGIN_MS, Pool};
+pub(crate) use pool::{BEGIN_MS, Pool, made_up_id};
 pub use requests::{After, GeneratedRequest, Part, Request, Requests};
 pub use value::compose;

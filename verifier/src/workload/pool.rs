@@ -16,11 +16,11 @@ const MOST: usize = 24;
 const LONGEST: i128 = 12;
 
 /// The nodes' clock at the start of a run, both in simulation and in model checking.
-pub const BEGIN_MS: u64 = 1_000_000;
+pub(crate) const BEGIN_MS: u64 = 1_000_000;
 
 /// Integers, strings and byte strings worth trying, for a layout.
 #[derive(Clone, Debug)]
-pub struct Pool {
+pub(crate) struct Pool {
     ints: Vec<i128>,
     strs: Vec<Arc<str>>,
     bytes: Vec<Bytes>,
@@ -132,7 +132,8 @@ impl Pool {
     }
 
     /// At most `most` distinct values of a schema, for exhaustive searches. The result is deterministic.
-    pub fn values(&self, schema: &Schema, most: usize) -> Vec<Value> {
+    #[cfg(test)]
+    fn values(&self, schema: &Schema, most: usize) -> Vec<Value> {
         let mut rng = Rng::new(most as u64);
         let mut out: Vec<Value> = Vec::new();
         for number in 0..8 * most as u32 {

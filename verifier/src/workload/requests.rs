@@ -106,7 +106,10 @@ impl Request {
     }
 
     /// Like [`Request::of_source`], with a function that supplies the schema of each column.
-    pub fn of_columns(protocol: &ir::Protocol, schema: &dyn Fn(&ir::Column) -> Schema) -> Vec<Request> {
+    pub(crate) fn of_columns(
+        protocol: &ir::Protocol,
+        schema: &dyn Fn(&ir::Column) -> Schema,
+    ) -> Vec<Request> {
         let columns = |all: &[ir::Column]| -> Vec<(String, Schema)> {
             all.iter().map(|c| (c.name.clone(), schema(c))).collect()
         };
@@ -218,7 +221,7 @@ impl Part {
     }
 
     /// Whether this part fits anywhere in an argument.
-    pub fn goes_into(&self, name: &str, schema: &Schema) -> bool {
+    pub(crate) fn goes_into(&self, name: &str, schema: &Schema) -> bool {
         !self.paths_into(name, schema).is_empty()
     }
 
@@ -249,7 +252,7 @@ impl Part {
     }
 
     /// Whether this part fits the argument, and is an id or has the argument's name.
-    pub fn is_meant_for(&self, name: &str, schema: &Schema) -> bool {
+    pub(crate) fn is_meant_for(&self, name: &str, schema: &Schema) -> bool {
         self.fits(name, schema) >= 3
     }
 
@@ -329,7 +332,7 @@ pub struct Requests {
     /// ratings.
     sources: Arc<[Vec<(usize, usize, usize)>]>,
     /// Whether responses are usually reused even if only their schema fits, such as a revision for an argument `base`.
-    pub eager: bool,
+    pub(crate) eager: bool,
     /// The seed of the few values, if [`Requests::with_few_values`] was called.
     subjects: Option<u64>,
 }
@@ -374,7 +377,7 @@ impl Requests {
 
     /// Restricts all arguments of one name to between one and three values, which change slowly. Requests then agree in
     /// several arguments at once, as the successive steps of one order or lease do.
-    pub fn with_few_values(self, rng: &mut Rng) -> Requests {
+    pub(crate) fn with_few_values(self, rng: &mut Rng) -> Requests {
         Requests { subjects: Some(rng.word()), ..self }
     }
 
@@ -436,7 +439,7 @@ impl Requests {
     }
 
     /// All non-zero values that [`Requests::pause`] can return.
-    pub fn all_pauses(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn all_pauses(&self) -> impl Iterator<Item = u64> {
         self.constants.spans().into_iter().flat_map(Requests::pauses_for)
     }
 

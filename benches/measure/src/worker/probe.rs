@@ -36,8 +36,8 @@ pub(crate) struct Counts {
     /// Rules, and their nanoseconds without the time of the probes.
     pub times: Vec<(Vec<usize>, f64)>,
     /// The nanoseconds that the probes took.
-    pub overhead_ns: f64,
-    pub samples: BTreeMap<String, Sample>,
+    pub(crate) overhead_ns: f64,
+    pub(crate) samples: BTreeMap<String, Sample>,
 }
 
 /// The rows of an event.
@@ -64,7 +64,7 @@ pub(crate) fn begin(mode: Option<&str>) {
 
 /// Counts a firing. One thread runs all ticks, so the increment need not be atomic.
 #[inline]
-pub fn fired(rule: usize) {
+pub(crate) fn fired(rule: usize) {
     if let Some(firings) = FIRINGS.get(rule).filter(|_| is_slowed()) {
         firings.store(firings.load(Relaxed) + 1, Relaxed);
     }

@@ -4,7 +4,7 @@ use anabranch_lang::ir::{self, AggregateFn as F};
 use anabranch_lang::plan::{AggregateColumn, AggregateSpec, Class, Relation, ViewKind};
 
 /// The aggregate of a relation, if it has one.
-pub fn spec_of(relation: &Relation) -> Option<&AggregateSpec> {
+pub(crate) fn spec_of(relation: &Relation) -> Option<&AggregateSpec> {
     match &relation.class {
         Class::Event { aggregate: Some(spec) } | Class::View { kind: ViewKind::Aggregate(spec), .. } => {
             Some(spec)
@@ -14,18 +14,18 @@ pub fn spec_of(relation: &Relation) -> Option<&AggregateSpec> {
 }
 
 /// Whether a head's only aggregates are `index`, which needs no accumulator.
-pub fn only_numbers(spec: &AggregateSpec) -> bool {
+pub(crate) fn only_numbers(spec: &AggregateSpec) -> bool {
     spec.functions.iter().all(|f| matches!(f.function, F::Index | F::IndexBy))
 }
 
 /// The type of an aggregate's result, if that is one of its arguments.
-pub fn chosen_ty(f: &AggregateColumn) -> Option<&ir::Tokens> {
+pub(crate) fn chosen_ty(f: &AggregateColumn) -> Option<&ir::Tokens> {
     let chooses = matches!(f.function, F::Min | F::Max | F::MinBy | F::MaxBy | F::Choose);
     f.args.last()?.as_ref().filter(|_| chooses)
 }
 
 /// The columns of an aggregated view that are group variables, if the head has only group variables and results.
-pub fn group_columns(relation: &Relation) -> Option<Vec<usize>> {
+pub(crate) fn group_columns(relation: &Relation) -> Option<Vec<usize>> {
     let Class::View { kind: ViewKind::Aggregate(spec), .. } = &relation.class else { return None };
     let plain = spec.plain.as_ref()?;
     let group = spec.group.len();

@@ -17,7 +17,7 @@ use anabranch_lang::plan::{
 };
 
 /// Whether a view is computed on demand.
-pub fn is_computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -> bool {
+pub(crate) fn is_computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -> bool {
     let relation = plan.relation(ix);
     let stored =
         matches!(&relation.class, Class::View { kind: ViewKind::Counted, storage: ViewStorage::Set });

@@ -7,7 +7,7 @@ use quote::format_ident;
 
 /// The physical layout of one index.
 #[derive(Clone, Debug)]
-pub struct Physical {
+pub(crate) struct Physical {
     /// The container.
     pub kind: Kind,
     /// The indexed columns.
@@ -18,13 +18,13 @@ pub struct Physical {
     pub field: Ident,
     /// The attached timers, whose rows correspond one-to-one to the relation's. Their handles are stored after the
     /// other columns. Only the first index has them.
-    pub handles: Vec<Attached>,
+    pub(crate) handles: Vec<Attached>,
     /// The index's position in a shared map. Only the first index can have one.
     pub place: Option<Place>,
     /// The columns that a `Multi` does not hash if they are in `rest`.
-    pub unhashed: Vec<usize>,
+    pub(crate) unhashed: Vec<usize>,
     /// Whether the `Multi` is in a `LazyIndex`.
-    pub is_lazy: bool,
+    pub(crate) is_lazy: bool,
 }
 
 /// The position of an index in a map that tables share.
@@ -42,7 +42,7 @@ pub struct Place {
 
 /// A timer whose rows correspond one-to-one to a table's rows.
 #[derive(Clone, Debug)]
-pub struct Attached {
+pub(crate) struct Attached {
     /// The timer.
     pub timer: RelIx,
     /// The view of its rows.
@@ -67,7 +67,7 @@ pub enum Kind {
 }
 
 /// Chooses the containers for the indexes of a relation.
-pub fn physical(
+pub(crate) fn physical(
     relation: &Relation,
     ix: RelIx,
     all: &[usize],
@@ -129,7 +129,7 @@ pub fn physical(
 }
 
 /// Whether `index` is a table's first index, which decides membership, and tracks the group sizes that `view` needs.
-pub fn sized(
+pub(crate) fn sized(
     plan: &RolePlan,
     view: RelIx,
     rel: RelIx,

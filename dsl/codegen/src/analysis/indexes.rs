@@ -22,7 +22,7 @@ pub fn payloads(protocol: &Protocol, relation: &Relation) -> Vec<usize> {
 }
 
 /// Keeps [`payloads`] out of the hashes of indexes. Call it before timers are attached and tables are joined.
-pub fn skip_payloads(protocol: &Protocol, plan: &RolePlan, stored: &mut [Stored]) {
+pub(crate) fn skip_payloads(protocol: &Protocol, plan: &RolePlan, stored: &mut [Stored]) {
     for (relation, stored) in plan.relations.iter().zip(stored) {
         let Shape::State { accumulator, indexes } = &mut stored.shape else { continue };
         let is_recursive = matches!(accumulator, Accumulator::Candidates | Accumulator::Recomputed);
@@ -43,7 +43,7 @@ pub fn skip_payloads(protocol: &Protocol, plan: &RolePlan, stored: &mut [Stored]
 }
 
 /// Makes the secondary indexes of tables `LazyIndex`es. Those of a table with a key leave its payloads to the first.
-pub fn make_lazy(plan: &RolePlan, stored: &mut [Stored]) {
+pub(crate) fn make_lazy(plan: &RolePlan, stored: &mut [Stored]) {
     for (relation, stored) in plan.relations.iter().zip(stored) {
         let (Class::Table, Shape::State { indexes, .. }) = (&relation.class, &mut stored.shape) else {
             continue;

@@ -88,7 +88,7 @@ pub fn given(args: &[Option<PExpr>]) -> Vec<usize> {
 }
 
 /// If exactly one delta pipeline writes a view, returns the relation that it starts from, and the pipeline.
-pub fn only_delta(plan: &RolePlan, view: RelIx) -> Option<(RelIx, &Pipeline)> {
+pub(crate) fn only_delta(plan: &RolePlan, view: RelIx) -> Option<(RelIx, &Pipeline)> {
     let mut all = plan.relations.iter().enumerate().flat_map(|(i, r)| {
         let leads = move |p: &&Pipeline| p.tails.iter().any(|t| t.emit.now() == Some(view));
         r.deltas.iter().filter(leads).map(move |p| (RelIx(i as u32), p))

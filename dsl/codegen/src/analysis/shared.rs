@@ -17,29 +17,29 @@ use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The stored form of a type of a [`Family`].
-pub fn shared_ty(ty: &Tokens) -> TokenStream {
+pub(crate) fn shared_ty(ty: &Tokens) -> TokenStream {
     let ty = ty.stream();
     quote!(__Shared<#ty>)
 }
 
 /// Whether a type is a [`shared_ty`].
-pub fn is_shared(ty: &TokenStream) -> bool {
+pub(crate) fn is_shared(ty: &TokenStream) -> bool {
     ty.clone().into_iter().next().is_some_and(|token| token.to_string() == "__Shared")
 }
 
 /// The type of a variable, if it is shared.
-pub fn shared_var(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
+pub(crate) fn shared_var(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
     vars.get(slot.index())?.ty.as_ref().map(|ty| ty.stream()).filter(|ty| is_shared(ty))
 }
 
 /// Whether a variable is shared.
-pub fn holds_shared(vars: &[Variable], slot: Slot) -> bool {
+pub(crate) fn holds_shared(vars: &[Variable], slot: Slot) -> bool {
     shared_var(vars, slot).is_some()
 }
 
 /// The declared types that are stored in another form.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Family {
+pub(crate) enum Family {
     /// `String`.
     String,
     /// A `Vec` of built-in types. Threads cannot share a user's type, which may not be `Sync`.
@@ -59,7 +59,7 @@ impl Family {
 
     /// The families that a role can share. It cannot share one whose name the protocol imports, or that its rules use
     /// interchangeably with a type of another name, since only rustc knows those types.
-    pub fn shared_in(protocol: &Protocol, plan: &RolePlan) -> Vec<Family> {
+    pub(crate) fn shared_in(protocol: &Protocol, plan: &RolePlan) -> Vec<Family> {
         let mut imported = BTreeSet::new();
         protocol.uses.iter().for_each(|path| idents(path.stream(), &mut imported));
         let all = [(Family::String, "String"), (Family::Vec, "Vec")].into_iter();
@@ -69,7 +69,7 @@ impl Family {
 }
 
 /// The plan with shared types in place of those of `families`.
-pub fn retyped(protocol: &Protocol, plan: &RolePlan, families: &[Family]) -> RolePlan {
+pub(crate) fn retyped(protocol: &Protocol, plan: &RolePlan, families: &[Family]) -> RolePlan {
     let retype = |ty: &mut Option<Tokens>| {
         if let Some(ty) =
             ty.as_mut().filter(|ty| Family::of(protocol, ty).is_some_and(|family| families.contains(&family)))

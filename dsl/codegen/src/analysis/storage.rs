@@ -36,7 +36,7 @@ pub enum Shape {
 
 /// The container that accumulates the changes of a view until its release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Accumulator {
+pub(crate) enum Accumulator {
     /// A table: changes are applied at once.
     None,
     /// `Counted`, which holds the rows too.
@@ -84,9 +84,9 @@ pub struct Stored {
     /// How the relation is stored.
     pub shape: Shape,
     /// Whether the relation is probed by its own delta pipelines.
-    pub self_probed: bool,
+    pub(crate) self_probed: bool,
     /// Whether rows can be enumerated from storage.
-    pub enumerable: bool,
+    pub(crate) enumerable: bool,
     /// Whether membership is computed on demand: see [`super::computed`].
     pub computed: bool,
 }
@@ -202,7 +202,7 @@ impl Stored {
     }
 
     /// The access path for an access by `index`.
-    pub fn access_path(&self, relation: &Relation, index: IndexIx) -> AccessPath<'_> {
+    pub(crate) fn access_path(&self, relation: &Relation, index: IndexIx) -> AccessPath<'_> {
         let Shape::State { accumulator, indexes } = &self.shape else { unreachable!("only state has doors") };
         if self.computed {
             return AccessPath::Computed;

@@ -20,7 +20,7 @@ pub fn resolved(protocol: &ir::Protocol, ty: &ir::Tokens) -> String {
 }
 
 /// Whether a type is made only of built-in types that own no memory, and of the types named `also`.
-pub fn consists_of_scalars(protocol: &ir::Protocol, ty: &ir::Tokens, also: &[&str]) -> bool {
+pub(crate) fn consists_of_scalars(protocol: &ir::Protocol, ty: &ir::Tokens, also: &[&str]) -> bool {
     const SCALARS: [&str; 6] = ["bool", "Id", "Req", "Duration", "Option", "Result"];
     let mut names = BTreeSet::new();
     anabranch_lang::expr::idents(ty.stream(), &mut names);

@@ -15,7 +15,7 @@ pub struct Uses<'a> {
     /// not count.
     pub probed: BTreeSet<RelIx>,
     /// The members of recursive strata.
-    pub in_fixpoint: BTreeSet<RelIx>,
+    pub(crate) in_fixpoint: BTreeSet<RelIx>,
     /// The heads of the pipelines in steps, by the relation that they write with `<=`, `<+` or `<-`.
     heads: BTreeMap<RelIx, Vec<(&'a Pipeline, usize)>>,
     /// For each view, the timers whose rows it holds.

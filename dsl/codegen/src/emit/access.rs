@@ -11,7 +11,7 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
 /// The rows that may match an access: the loop over them, and an expression for each column.
-pub struct Candidates {
+pub(crate) struct Candidates {
     kind: Loop,
     /// A reference to each column.
     pub columns: Vec<TokenStream>,
@@ -136,7 +136,7 @@ impl Cx<'_> {
     }
 
     /// The candidate rows of a state relation, read through the access path `path`.
-    pub fn rows_by_path(
+    pub(crate) fn rows_by_path(
         &self,
         rel: RelIx,
         path: AccessPath<'_>,

@@ -16,7 +16,7 @@ impl Cx<'_> {
         spec_of(self.rel(rel)).expect("only aggregated relations take contributions")
     }
     /// The variables of an aggregated head: those of the group, then the results. Only shared ones have a type.
-    pub fn head_vars(&self, rel: RelIx) -> Vec<Variable> {
+    pub(crate) fn head_vars(&self, rel: RelIx) -> Vec<Variable> {
         let spec = self.aggregate(rel);
         let group = spec.group.iter().map(|(_, ty)| ty.clone());
         let results = spec.functions.iter().enumerate().map(|(j, f)| {
@@ -31,14 +31,19 @@ impl Cx<'_> {
         group.chain(results).map(variable).collect()
     }
     /// A clone of a variable, for a place of type `ty`.
-    pub fn slot_as(&self, vars: &[Variable], s: Slot, ty: Option<&ir::Tokens>) -> TokenStream {
+    pub(crate) fn slot_as(&self, vars: &[Variable], s: Slot, ty: Option<&ir::Tokens>) -> TokenStream {
         match ty.map(|ty| self.stored_ty(ty)).filter(|ty| is_shared(ty) || holds_shared(vars, s)) {
             Some(ty) => self.value_as(vars, &PExpr::Var(s), &ty),
             None => super::shared::user_value(vars, s),
         }
     }
     /// The sort key of a contribution, with one element for each `index` in the head.
-    pub fn enumerated(&self, vars: &[Variable], spec: &AggregateSpec, binding: &[Slot]) -> TokenStream {
+    pub(crate) fn enumerated(
+        &self,
+        vars: &[Variable],
+        spec: &AggregateSpec,
+        binding: &[Slot],
+    ) -> TokenStream {
         tuple(spec.functions.iter().enumerate().filter_map(|(j, f)| match f.function {
             F::Index => {
                 Some(nested(binding.iter().map(|s| self.slot_as(vars, *s, vars[s.index()].ty.as_ref()))))
@@ -54,7 +59,7 @@ impl Cx<'_> {
         self.known(function.args.get(i).and_then(|t| t.as_ref()), ARGUMENT)
     }
     /// The types of the group key and of the accumulators.
-    pub fn aggregate_types(&self, rel: RelIx) -> (TokenStream, TokenStream) {
+    pub(crate) fn aggregate_types(&self, rel: RelIx) -> (TokenStream, TokenStream) {
         let spec = self.aggregate(rel);
         let group = tuple(spec.group.iter().map(|(name, ty)| self.known(ty.as_ref(), &format!("`{name}`"))));
         let is_event = matches!(self.rel(rel).class, Class::Event { .. }) && !spec.enumerates;
@@ -105,14 +110,14 @@ impl Cx<'_> {
         (group, accumulators)
     }
     /// If aggregate `j` of a view collects a list that is read as a shared column: the type of that column.
-    pub fn shared_list(&self, rel: RelIx, j: usize) -> Option<&TokenStream> {
+    pub(crate) fn shared_list(&self, rel: RelIx, j: usize) -> Option<&TokenStream> {
         let spec = self.aggregate(rel);
         let column = spec.plain.as_ref()?.iter().position(|slot| *slot == spec.group.len() + j)?;
         let is_view = matches!(self.rel(rel).class, Class::View { .. });
         self.shared_column(rel, column).filter(|_| is_view && spec.functions[j].function == F::Collect)
     }
     /// The type of the result of aggregate `j`.
-    pub fn result_ty(&self, rel: RelIx, j: usize) -> TokenStream {
+    pub(crate) fn result_ty(&self, rel: RelIx, j: usize) -> TokenStream {
         let f = &self.aggregate(rel).functions[j];
         match f.function {
             F::Count | F::CountDistinct | F::Index | F::IndexBy => quote!(u64),
@@ -125,7 +130,7 @@ impl Cx<'_> {
         }
     }
     /// Adds a contribution to accumulator `j` of `__acc`.
-    pub fn add_to(
+    pub(crate) fn add_to(
         &self,
         f: &AggregateColumn,
         j: usize,
@@ -170,7 +175,7 @@ impl Cx<'_> {
     }
     /// The result of accumulator `j` of `__acc`. If the result overflows its type, the code runs `lost`, which must
     /// exit the enclosing block.
-    pub fn result_of(&self, f: &AggregateColumn, j: usize, lost: &TokenStream) -> TokenStream {
+    pub(crate) fn result_of(&self, f: &AggregateColumn, j: usize, lost: &TokenStream) -> TokenStream {
         let j = syn::Index::from(j);
         let some = quote!(.expect("a group has members"));
         match f.function {

@@ -290,7 +290,7 @@ impl VisitMut for Guards<'_> {
 }
 
 /// Whether an expression may be an iterator that borrows or is evaluated lazily.
-pub fn is_lazy(tokens: &TokenStream) -> bool {
+pub(crate) fn is_lazy(tokens: &TokenStream) -> bool {
     fn lazy(expr: &Expr) -> bool {
         match expr {
             Expr::Paren(e) => lazy(&e.expr),
@@ -304,7 +304,7 @@ pub fn is_lazy(tokens: &TokenStream) -> bool {
 }
 
 /// Collects the items of a lazy iterator into a `Vec`.
-pub fn collected(tokens: TokenStream) -> TokenStream {
+pub(crate) fn collected(tokens: TokenStream) -> TokenStream {
     quote_spanned!(begin(&tokens)=> <::std::vec::Vec<_> as ::core::iter::FromIterator<_>>::from_iter(#tokens))
 }
 

@@ -17,7 +17,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The name that diagnostics use for an aggregate's argument, which has no name of its own.
-pub const ARGUMENT: &str = "an aggregate's argument";
+pub(crate) const ARGUMENT: &str = "an aggregate's argument";
 
 /// A labelled block around the code of a match.
 pub struct Exit {
@@ -26,7 +26,7 @@ pub struct Exit {
 }
 
 /// The generator's context for one role.
-pub struct Cx<'a> {
+pub(crate) struct Cx<'a> {
     /// The program.
     pub protocol: &'a ir::Protocol,
     /// The role's plan.
@@ -36,11 +36,11 @@ pub struct Cx<'a> {
     /// Storage by relation.
     pub stored: Vec<Stored>,
     /// For each shared map, the tables stored in it.
-    pub joints: Vec<Vec<RelIx>>,
+    pub(crate) joints: Vec<Vec<RelIx>>,
     /// The event indexes (chains) that the current function probes.
-    pub chains: RefCell<BTreeSet<(RelIx, IndexIx)>>,
+    pub(crate) chains: RefCell<BTreeSet<(RelIx, IndexIx)>>,
     /// The fields of the lazy indexes that the current code reads.
-    pub lazy_reads: RefCell<BTreeSet<Ident>>,
+    pub(crate) lazy_reads: RefCell<BTreeSet<Ident>>,
     /// Errors that are only detected during code generation.
     pub errors: RefCell<Vec<Diagnostic>>,
     /// Additional fields of the node struct, as name and type.
@@ -48,19 +48,19 @@ pub struct Cx<'a> {
     /// Whether rows can be inserted into tables directly, because no enclosing code borrows the node.
     pub direct: Cell<bool>,
     /// Whether the current code handles a change, which has the weight `__w`.
-    pub weighted: Cell<bool>,
+    pub(crate) weighted: Cell<bool>,
     /// The event whose rows the current pipeline iterates over.
     pub start: Cell<Option<RelIx>>,
     /// The enclosing labelled blocks, innermost last. The current code abandons its match by breaking out of the last.
-    pub exits: RefCell<Vec<Exit>>,
+    pub(crate) exits: RefCell<Vec<Exit>>,
     /// The rule for which code is being generated.
-    pub blamed: Cell<Option<ir::RuleId>>,
+    pub(crate) blamed: Cell<Option<ir::RuleId>>,
     /// The tables whose buffers the current code fills.
-    pub buffered: RefCell<BTreeSet<RelIx>>,
+    pub(crate) buffered: RefCell<BTreeSet<RelIx>>,
     /// Locals to declare before the outermost loop of the current pipeline.
-    pub hoisted: RefCell<TokenStream>,
+    pub(crate) hoisted: RefCell<TokenStream>,
     /// Present if the code is generated with probes.
-    pub probes: Option<&'a super::probes::Written>,
+    pub(crate) probes: Option<&'a super::probes::Written>,
     /// The types that the plan has [in their shared form](crate::analysis::shared::retyped).
     pub families: Vec<Family>,
     /// The row views of attached timers, whose handles are stored in table rows.
@@ -111,7 +111,7 @@ impl<'a> Cx<'a> {
     }
     /// If `timer` is attached to a table: the table, its first index, and the timer's position among the index's
     /// handles.
-    pub fn attached(&self, timer: RelIx) -> Option<(RelIx, &Physical, usize)> {
+    pub(crate) fn attached(&self, timer: RelIx) -> Option<(RelIx, &Physical, usize)> {
         self.all().find_map(|rel| match &self.store(rel).shape {
             Shape::State { indexes, .. } => {
                 let first = indexes.first()?;
@@ -122,11 +122,11 @@ impl<'a> Cx<'a> {
         })
     }
     /// Whether `view` holds the rows of an attached timer.
-    pub fn is_attached(&self, view: RelIx) -> bool {
+    pub(crate) fn is_attached(&self, view: RelIx) -> bool {
         self.attached_views.contains(&view)
     }
     /// Whether a column's values are known to be `Copy`.
-    pub fn is_copy(&self, column: &Column) -> bool {
+    pub(crate) fn is_copy(&self, column: &Column) -> bool {
         let Some(ty) = &column.ty else { return false };
         let name = ty.stream().to_string();
         ["Id", "Req", "bool", "char"].contains(&&*name)
@@ -153,14 +153,14 @@ impl<'a> Cx<'a> {
         if used { quote!(#label: { #code }) } else { code }
     }
     /// Like `attempt`, for a view row that is inserted or deleted with `weight`.
-    pub fn attempt_row(&self, weight: i64, code: impl FnOnce() -> TokenStream) -> TokenStream {
+    pub(crate) fn attempt_row(&self, weight: i64, code: impl FnOnce() -> TokenStream) -> TokenStream {
         let before = self.weighted.replace(true);
         let code = self.attempt(code);
         self.weighted.set(before);
         quote!(let __w = #weight; #code)
     }
     /// Generates code that abandons the current match, and records the error if `counted`. If it `stops`, the tick fails. Empty outside a match.
-    pub fn abandon_match(&self, counted: bool, stops: bool) -> TokenStream {
+    pub(crate) fn abandon_match(&self, counted: bool, stops: bool) -> TokenStream {
         let place = self.rule_text(self.blamed.get());
         let count = counted.then(|| match self.weighted.get() {
             true => quote!(self.__lost.weigh(#place, __w);),
@@ -190,7 +190,7 @@ impl<'a> Cx<'a> {
         self.known(column.ty.as_ref(), &what)
     }
     /// The type in which the node stores values of a declared type.
-    pub fn stored_ty(&self, ty: &ir::Tokens) -> TokenStream {
+    pub(crate) fn stored_ty(&self, ty: &ir::Tokens) -> TokenStream {
         let family = Family::of(self.protocol, ty);
         if family.is_some_and(|family| self.families.contains(&family)) {
             shared_ty(ty)
@@ -199,11 +199,11 @@ impl<'a> Cx<'a> {
         }
     }
     /// The type of a column, if it is [shared](crate::analysis::shared).
-    pub fn shared_column(&self, rel: RelIx, column: usize) -> Option<&'a TokenStream> {
+    pub(crate) fn shared_column(&self, rel: RelIx, column: usize) -> Option<&'a TokenStream> {
         self.rel(rel).columns[column].ty.as_ref().map(|ty| ty.stream()).filter(|ty| is_shared(ty))
     }
     /// Whether a column is [shared](crate::analysis::shared).
-    pub fn is_shared(&self, rel: RelIx, column: usize) -> bool {
+    pub(crate) fn is_shared(&self, rel: RelIx, column: usize) -> bool {
         self.shared_column(rel, column).is_some()
     }
     /// Returns the type that lowering inferred, or reports an error if there is none.
@@ -245,12 +245,12 @@ impl<'a> Cx<'a> {
         rules.filter_map(of_rule).next().unwrap_or(self.protocol.place.0)
     }
     /// The tuple type of some columns.
-    pub fn columns_ty(&self, ix: RelIx, columns: &[usize]) -> TokenStream {
+    pub(crate) fn columns_ty(&self, ix: RelIx, columns: &[usize]) -> TokenStream {
         let relation = self.rel(ix);
         tuple(columns.iter().map(|&c| self.ty(&relation.columns[c])))
     }
     /// The tuple type of rows.
-    pub fn row_ty(&self, ix: RelIx) -> TokenStream {
+    pub(crate) fn row_ty(&self, ix: RelIx) -> TokenStream {
         tuple(self.rel(ix).columns.iter().map(|c| self.ty(c)))
     }
     /// The text that identifies a rule in runtime messages: its file and line.
@@ -268,7 +268,7 @@ impl<'a> Cx<'a> {
         &self.rel(ix).name
     }
     /// Adds a field to the node.
-    pub fn add_field(&self, name: &Ident, ty: TokenStream) {
+    pub(crate) fn add_field(&self, name: &Ident, ty: TokenStream) {
         self.fields.borrow_mut().insert(name.to_string(), ty);
     }
 }

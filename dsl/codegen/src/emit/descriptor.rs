@@ -9,15 +9,15 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
 /// A message's tag: its number in the IR.
-pub fn message_tag(_: &Protocol, rel: RelId) -> u16 {
+pub(crate) fn message_tag(_: &Protocol, rel: RelId) -> u16 {
     rel.0 as u16
 }
 /// A request's tag: its number in the IR.
-pub fn request_tag(_: &Protocol, rel: RelId) -> u16 {
+pub(crate) fn request_tag(_: &Protocol, rel: RelId) -> u16 {
     rel.0 as u16
 }
 /// A timer's tag: its number in the IR.
-pub fn timer_tag(rel: RelId) -> u16 {
+pub(crate) fn timer_tag(rel: RelId) -> u16 {
     rel.0 as u16
 }
 
@@ -61,7 +61,7 @@ pub fn params(protocol: &Protocol) -> TokenStream {
     let defaults: Vec<_> = protocol.params.iter().map(|p| default(protocol, p)).collect();
     quote! {
         #[derive(Clone, Debug)]
-        pub struct __Params { #(pub #names: #types,)* }
+        pub(crate) struct __Params { #(pub #names: #types,)* }
         impl __Params {
             pub fn new(__given: &::std::collections::BTreeMap<::std::string::String, __core::value::Value>) -> __Params {
                 let _ = __given;
@@ -330,7 +330,7 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
 }
 
 /// Generates `__rules`, which gives the file and line of each rule for messages.
-pub fn rule_texts(protocol: &Protocol) -> TokenStream {
+pub(crate) fn rule_texts(protocol: &Protocol) -> TokenStream {
     let lines = protocol.rules.iter().map(|r| {
         let line = r.place.0.start().line;
         quote!(::core::concat!(::core::file!(), ":", #line))

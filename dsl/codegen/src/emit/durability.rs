@@ -33,7 +33,7 @@ impl Cx<'_> {
     }
 
     /// Generates code that appends the insertion or deletion of the row `__r` to the WAL record.
-    pub fn log_entry(&self, rel: RelIx, put: bool) -> TokenStream {
+    pub(crate) fn log_entry(&self, rel: RelIx, put: bool) -> TokenStream {
         let relation = self.rel(rel);
         let tag = self.tag(rel);
         let columns =
@@ -49,7 +49,7 @@ impl Cx<'_> {
     /// Logs the variables whose initial values depend on the deployment. Otherwise an unmodified variable would change
     /// with the deployment. A replaced node skips this, because `replaced()` must recur until its rules write something
     /// durable.
-    pub fn log_firsts(&self) -> TokenStream {
+    pub(crate) fn log_firsts(&self) -> TokenStream {
         let all = self.durable().into_iter().filter_map(|rel| {
             let Class::Var(Some(PExpr::Rust(first))) = &self.rel(rel).class else { return None };
             if self.locals(first.expr.tokens.stream()).is_empty() {
@@ -154,7 +154,7 @@ impl Cx<'_> {
     }
     /// Generates code that outputs the tick's durable events and calls. Events are also written to the WAL. Calls are
     /// not, so a crash loses them.
-    pub fn output_external(&self) -> TokenStream {
+    pub(crate) fn output_external(&self) -> TokenStream {
         let all = self.external_events().into_iter().map(|rel| {
             let (rows, tag) = (self.slice(rel), self.tag(rel));
             let fields: Vec<_> = (0..self.rel(rel).columns.len()).map(syn::Index::from).collect();
@@ -314,7 +314,7 @@ impl Cx<'_> {
     }
 
     /// Generates the methods by which the runtime compares the state machines of replicas, and prunes those of shards.
-    pub fn machine_methods(&self) -> Option<TokenStream> {
+    pub(crate) fn machine_methods(&self) -> Option<TokenStream> {
         let (mut records, mut histories, mut prunes) = (Vec::new(), Vec::new(), Vec::new());
         for (id, machine) in self.machines() {
             let (runner, place) =
@@ -344,7 +344,7 @@ impl Cx<'_> {
     }
 
     /// Generates code that sets each state machine's `next` to the slot at which it resumes after recovery.
-    pub fn resume_machines(&self) -> TokenStream {
+    pub(crate) fn resume_machines(&self) -> TokenStream {
         let resumed = self.machines().into_iter().filter_map(|(id, machine)| {
             let next = self.plan.of.get(&machine.next)?;
             let Class::MachineNext(_) = self.rel(*next).class else { return None };

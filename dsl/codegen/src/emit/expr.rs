@@ -50,7 +50,7 @@ impl Cx<'_> {
         if slots.len() == 1 { quote!(#(#values)*) } else { quote!((#(#values),*)) }
     }
     /// The type `V` of a lookup's result `Option<V>`.
-    pub fn value_ty(&self, rel: RelIx) -> TokenStream {
+    pub(crate) fn value_ty(&self, rel: RelIx) -> TokenStream {
         let relation = self.rel(rel);
         let key = relation.key.or(relation.checked_key).expect("look-ups are keyed");
         let types: Vec<_> = relation.columns[key..].iter().map(|c| user_ty(self.ty(c))).collect();
@@ -76,7 +76,7 @@ impl Cx<'_> {
         (quote!(let #name = #value;), quote!(&#name))
     }
     /// The value of an expression that must have a given type.
-    pub fn value_as(&self, vars: &[Variable], expr: &PExpr, ty: &TokenStream) -> TokenStream {
+    pub(crate) fn value_as(&self, vars: &[Variable], expr: &PExpr, ty: &TokenStream) -> TokenStream {
         match expr {
             PExpr::Var(s) => {
                 let (name, span) = (slot(*s), slot_span(vars, *s));

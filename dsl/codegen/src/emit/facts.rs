@@ -62,13 +62,13 @@ pub fn fields(written: &Protocol, plain: &Protocol) -> TokenStream {
 }
 
 /// The part of the fingerprint that the compiler knows: a hash of the rules, without comments and layout.
-pub fn rules_hash(plain: &Protocol) -> u64 {
+pub(crate) fn rules_hash(plain: &Protocol) -> u64 {
     let tokens = anabranch_lang::print::tokens_without_comments(plain);
     const { crc::Crc::<u64>::new(&crc::CRC_64_XZ) }.checksum(tokens.join(" ").as_bytes())
 }
 
 /// The durable tables that serve `logged` messages and `carry`.
-pub struct Purposes {
+pub(crate) struct Purposes {
     channels: Vec<Channel>,
     carried: Vec<(Option<RoleId>, String)>,
 }
@@ -81,7 +81,7 @@ impl Purposes {
     }
 
     /// The `Purpose` of a relation that is written to the WAL.
-    pub fn of_relation(&self, plain: &Protocol, id: RelId) -> TokenStream {
+    pub(crate) fn of_relation(&self, plain: &Protocol, id: RelId) -> TokenStream {
         let relation = plain.relation(id);
         let named = |variant: TokenStream, name: &str| quote!(__core::node::Purpose::#variant(#name.into()));
         if let Some(machine) = relation.kind.machine().map(|machine| &plain.machines[machine.index()]) {

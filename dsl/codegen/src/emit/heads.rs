@@ -17,7 +17,7 @@ use quote::{format_ident, quote};
 
 /// Where a pipeline runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// In a step of the tick.
     Step,
     /// As the delta pipeline of a change, with the weight `__w`.
@@ -153,7 +153,7 @@ impl Cx<'_> {
     }
 
     /// Generates code that adds a row to an event, a table or a view.
-    pub fn emit_row(&self, rel: RelIx, row: TokenStream, rule: u32, mode: Mode) -> TokenStream {
+    pub(crate) fn emit_row(&self, rel: RelIx, row: TokenStream, rule: u32, mode: Mode) -> TokenStream {
         let relation = self.rel(rel);
         match (&self.store(rel).shape, &relation.class) {
             (Shape::Event { .. }, _) if mode == Mode::Fix && self.in_fixpoint(rel) => {
@@ -306,7 +306,7 @@ impl Cx<'_> {
     }
 
     /// Generates a broadcast to all instances of the receiving role. The message must not need deduplication.
-    pub fn send_all(&self, vars: &[Variable], rel: ir::RelId, args: &[PExpr]) -> TokenStream {
+    pub(crate) fn send_all(&self, vars: &[Variable], rel: ir::RelId, args: &[PExpr]) -> TokenStream {
         let role = self.protocol.relation(rel).role.expect("messages reach a role");
         let route = format_ident!("__route_{}", role.index());
         let tag = super::descriptor::message_tag(self.protocol, rel);

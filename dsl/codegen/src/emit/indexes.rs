@@ -11,7 +11,7 @@ use quote::{format_ident, quote};
 
 impl Physical {
     /// The tuple of the columns `rest`, given a reference to each column.
-    pub fn rest_of(&self, column: impl Fn(usize) -> TokenStream) -> TokenStream {
+    pub(crate) fn rest_of(&self, column: impl Fn(usize) -> TokenStream) -> TokenStream {
         tuple(self.rest.iter().map(|&c| {
             let column = column(c);
             match self.unhashed.contains(&c) {
@@ -21,7 +21,7 @@ impl Physical {
         }))
     }
     /// A reference to a column in the tuple `rest`.
-    pub fn in_rest(&self, rest: &Ident, column: usize) -> TokenStream {
+    pub(crate) fn in_rest(&self, rest: &Ident, column: usize) -> TokenStream {
         let at = syn::Index::from(self.rest.iter().position(|&c| c == column).expect("every column"));
         if self.unhashed.contains(&column) { quote!(&(#rest.#at).0) } else { quote!(&#rest.#at) }
     }
@@ -33,7 +33,7 @@ fn builder(index: &Ident) -> Ident {
 
 impl Cx<'_> {
     /// The type of [`Physical::rest_of`].
-    pub fn rest_ty(&self, rel: RelIx, index: &Physical) -> TokenStream {
+    pub(crate) fn rest_ty(&self, rel: RelIx, index: &Physical) -> TokenStream {
         tuple(index.rest.iter().map(|c| {
             let ty = self.ty(&self.rel(rel).columns[*c]);
             if index.unhashed.contains(c) { quote!(__core::tables::Unhashed<#ty>) } else { ty }
@@ -41,21 +41,21 @@ impl Cx<'_> {
     }
 
     /// The type of a view's counts.
-    pub fn counted_ty(&self, rel: RelIx) -> TokenStream {
+    pub(crate) fn counted_ty(&self, rel: RelIx) -> TokenStream {
         let key = payloads(self.protocol, self.rel(rel)).iter().fold(u16::MAX, |key, c| key & !(1 << c));
         let row = self.row_ty(rel);
         quote!(__core::tables::Counted<#row, #key>)
     }
 
     /// Generates code that builds the lazy indexes which the code since the last call reads.
-    pub fn build_read_indexes(&self) -> TokenStream {
+    pub(crate) fn build_read_indexes(&self) -> TokenStream {
         let fields = Vec::from_iter(self.lazy_reads.take());
         let builders = fields.iter().map(builder);
         quote!(#(if self.#fields.read() { self.#builders(); })*)
     }
 
     /// Generates the methods that build the lazy indexes, and the statements that review them at the end of a tick.
-    pub fn lazy_indexes(&self) -> (TokenStream, TokenStream) {
+    pub(crate) fn lazy_indexes(&self) -> (TokenStream, TokenStream) {
         let (mut methods, mut reviews) = (quote!(), quote!());
         for rel in self.all() {
             let Shape::State { indexes, .. } = &self.store(rel).shape else { continue };

@@ -45,7 +45,7 @@ fn joint_field(number: usize) -> Ident {
 
 impl Cx<'_> {
     /// Names and types of the maps that tables share.
-    pub fn joint_fields(&self) -> Vec<(Ident, TokenStream)> {
+    pub(crate) fn joint_fields(&self) -> Vec<(Ident, TokenStream)> {
         let families = self.joints.iter().enumerate();
         families
             .map(|(number, members)| {

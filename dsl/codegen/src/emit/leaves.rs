@@ -124,7 +124,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         #[allow(unused, clippy::all)]
         mod __leaves {
             use super::*;
-            pub struct __Leaves;
+            pub(crate) struct __Leaves;
             impl __core::node::Leaves for __Leaves {
                 fn eval(&self, __leaf: u32, __values: &[__core::value::Value], __env: &__core::node::Env)
                     -> ::core::option::Option<__core::value::Value>

@@ -124,7 +124,12 @@ impl Cx<'_> {
     }
 
     /// Wraps `inner` in code that matches the start row of a pipeline, given a reference to each column.
-    pub fn bind_start(&self, p: &Pipeline, columns: &[TokenStream], inner: TokenStream) -> TokenStream {
+    pub(crate) fn bind_start(
+        &self,
+        p: &Pipeline,
+        columns: &[TokenStream],
+        inner: TokenStream,
+    ) -> TokenStream {
         let Start::Rows { rel, cols, .. } = &p.start else { return inner };
         // Bind variables first, because the comparisons may use them.
         let (checks, binds): (Vec<_>, Vec<_>) =
@@ -380,7 +385,7 @@ impl Cx<'_> {
     }
 
     /// The accumulator of a view.
-    pub fn accumulator(&self, rel: RelIx) -> Accumulator {
+    pub(crate) fn accumulator(&self, rel: RelIx) -> Accumulator {
         match &self.store(rel).shape {
             Shape::State { accumulator, .. } => *accumulator,
             _ => Accumulator::None,

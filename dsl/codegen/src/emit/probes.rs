@@ -9,7 +9,7 @@ use proc_macro2::{TokenStream, TokenTree};
 use quote::quote;
 
 /// For each expanded rule, the rule of the source that it came from.
-pub type Written = [Option<RuleId>];
+pub(crate) type Written = [Option<RuleId>];
 
 /// The input of the macro without a leading `@profile`, if it has one.
 pub fn requested(input: &TokenStream) -> Option<TokenStream> {
@@ -27,12 +27,12 @@ impl Cx<'_> {
     }
 
     /// Times a pipeline.
-    pub fn timed_pipeline(&self, p: &Pipeline, code: TokenStream) -> TokenStream {
+    pub(crate) fn timed_pipeline(&self, p: &Pipeline, code: TokenStream) -> TokenStream {
         self.timed(p.tails.iter().filter_map(|tail| tail.rule.or(p.rule)), code)
     }
 
     /// Times an aggregate or a state machine, for the rules that feed it.
-    pub fn timed_step(&self, step: &Step, code: TokenStream) -> TokenStream {
+    pub(crate) fn timed_step(&self, step: &Step, code: TokenStream) -> TokenStream {
         let fed = match step {
             Step::Finish(rel) => self.rel(*rel).source,
             Step::Machine(m) => Some(self.protocol.machines[m.index()].feed),
@@ -53,7 +53,7 @@ impl Cx<'_> {
     }
 
     /// Passes the events of a tick to the probe that samples inputs.
-    pub fn sampled(&self) -> Option<TokenStream> {
+    pub(crate) fn sampled(&self) -> Option<TokenStream> {
         self.probes.map(|_| {
             quote!(::anabranch_measure::worker::probe::sample(|| __core::tables::erased::facts(
                 &Self::__NAMES[Self::__STATES..],

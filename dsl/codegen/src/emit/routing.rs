@@ -18,7 +18,7 @@ type Call = (TokenStream, Ident, TokenStream);
 type Column = (TokenStream, bool);
 
 /// The columns of `__row`, which has these types.
-pub fn row_columns(types: &[TokenStream]) -> Vec<Column> {
+pub(crate) fn row_columns(types: &[TokenStream]) -> Vec<Column> {
     let column = |(i, ty)| {
         let i = syn::Index::from(i);
         (quote!((&__row.#i)), is_shared(ty))
@@ -27,7 +27,7 @@ pub fn row_columns(types: &[TokenStream]) -> Vec<Column> {
 }
 
 /// The columns of a message that is encoded without building a row.
-pub fn sent_columns(vars: &[Variable], args: &[PExpr]) -> Vec<Column> {
+pub(crate) fn sent_columns(vars: &[Variable], args: &[PExpr]) -> Vec<Column> {
     args.iter()
         .enumerate()
         .map(|(i, arg)| match arg {

@@ -7,7 +7,7 @@ use proc_macro2::TokenStream;
 use quote::quote;
 
 /// The type that users' code sees for a stored type.
-pub fn user_ty(ty: TokenStream) -> TokenStream {
+pub(crate) fn user_ty(ty: TokenStream) -> TokenStream {
     match &Vec::from_iter(ty.clone())[..] {
         [_, _, declared @ .., _] if is_shared(&ty) => declared.iter().cloned().collect(),
         _ => ty,
@@ -15,7 +15,7 @@ pub fn user_ty(ty: TokenStream) -> TokenStream {
 }
 
 /// A clone of the referenced value for users' code.
-pub fn user_clone(reference: &TokenStream, is_shared: bool) -> TokenStream {
+pub(crate) fn user_clone(reference: &TokenStream, is_shared: bool) -> TokenStream {
     match is_shared {
         true => quote!(__Stored::to_user(#reference)),
         false => quote!(::core::clone::Clone::clone(#reference)),
@@ -23,7 +23,7 @@ pub fn user_clone(reference: &TokenStream, is_shared: bool) -> TokenStream {
 }
 
 /// [`user_clone`] of a variable.
-pub fn user_value(vars: &[Variable], s: Slot) -> TokenStream {
+pub(crate) fn user_value(vars: &[Variable], s: Slot) -> TokenStream {
     let name = slot(s);
     user_clone(&quote!(#name), holds_shared(vars, s))
 }

@@ -14,7 +14,7 @@ use proc_macro2::TokenStream;
 use quote::quote;
 
 /// A late deletion: a pipeline that only deletes the table rows named by an event's rows.
-pub struct LateDeletion {
+pub(crate) struct LateDeletion {
     /// The event that requests the deletions.
     pub event: RelIx,
     /// For each table column that is given a value, the event's column that supplies it.
@@ -42,7 +42,7 @@ fn tests_deleted_row(op: &Op, table: RelIx, args: &[Option<PExpr>]) -> bool {
 impl Cx<'_> {
     /// Returns the late deletion that a pipeline amounts to, if any. The keys then stay in the event until deletions
     /// are applied. The table only grows until then, so no earlier existence test is needed.
-    pub fn deletes_late(&self, p: &Pipeline) -> Option<LateDeletion> {
+    pub(crate) fn deletes_late(&self, p: &Pipeline) -> Option<LateDeletion> {
         let (Start::Rows { rel: event, source: Source::All, cols }, [tail]) = (&p.start, &p.tails[..]) else {
             return None;
         };
@@ -70,12 +70,12 @@ impl Cx<'_> {
         at_once.then_some(LateDeletion { event: *event, from, table: *table, by: (index.0, columns) })
     }
     /// Whether `columns` are all columns of a table that has no key.
-    pub fn whole_rows(&self, table: RelIx, columns: &[usize]) -> bool {
+    pub(crate) fn whole_rows(&self, table: RelIx, columns: &[usize]) -> bool {
         let relation = self.rel(table);
         columns.len() == relation.columns.len() && relation.key.is_none()
     }
     /// Declares `__again`: the rows that `<+` will insert into a table, which a deletion must therefore keep.
-    pub fn scheduled_rows(&self, table: RelIx) -> TokenStream {
+    pub(crate) fn scheduled_rows(&self, table: RelIx) -> TokenStream {
         let (relation, next, row_ty) = (self.rel(table), field("x", table), self.row_ty(table));
         let mut rows = quote!(self.#next.iter().map(|__x| ::core::clone::Clone::clone(&__x.0)));
         let columns = relation.columns.iter().enumerate().map(|(i, c)| (syn::Index::from(i), c.lattice));
@@ -96,7 +96,7 @@ impl Cx<'_> {
         quote!(let mut __again: __core::tables::EventSet<#row_ty> = #rows.collect();)
     }
     /// All late deletions of the plan.
-    pub fn late_deletions(&self) -> Vec<LateDeletion> {
+    pub(crate) fn late_deletions(&self) -> Vec<LateDeletion> {
         let run = self.plan.steps.iter().filter_map(|step| match step {
             Step::Run(pipelines) => Some(pipelines),
             _ => None,
@@ -104,7 +104,12 @@ impl Cx<'_> {
         run.flatten().filter_map(|p| self.deletes_late(p)).collect()
     }
     /// Runs `each` for every row of the event, with the key to delete bound to `name`.
-    pub fn for_late(&self, late: &LateDeletion, name: &TokenStream, each: &TokenStream) -> TokenStream {
+    pub(crate) fn for_late(
+        &self,
+        late: &LateDeletion,
+        name: &TokenStream,
+        each: &TokenStream,
+    ) -> TokenStream {
         let events = event_field(late.event);
         let slice = match self.store(late.event).shape {
             Shape::Event { set: true } => quote!(.as_slice()),
@@ -128,7 +133,7 @@ impl Cx<'_> {
     /// Whether only tracing can observe that a view loses rows while a tick's deletions are applied. This holds if the
     /// view stores no rows, the same is true of the views derived from it, and it gains no rows in that phase that a
     /// deletion might have to retract.
-    pub fn deletions_are_unobserved(&self, view: RelIx) -> bool {
+    pub(crate) fn deletions_are_unobserved(&self, view: RelIx) -> bool {
         let relation = self.rel(view);
         let kept = match &self.store(view).shape {
             Shape::State { accumulator: Accumulator::Sizes | Accumulator::Pending, indexes } => {
@@ -160,7 +165,7 @@ impl Cx<'_> {
     }
     /// Whether a table's rows are only ever deleted in whole groups of its first index. During deletions, the size of a
     /// group can then only drop to zero.
-    pub fn is_deleted_by_groups(&self, table: RelIx) -> bool {
+    pub(crate) fn is_deleted_by_groups(&self, table: RelIx) -> bool {
         let Shape::State { indexes, .. } = &self.store(table).shape else { return false };
         let Some(first) = indexes.first() else { return false };
         matches!(first.kind, Kind::Multi | Kind::Ranges)

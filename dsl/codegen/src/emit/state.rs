@@ -41,7 +41,7 @@ impl Cx<'_> {
         }
     }
     /// Generates a full scan. `inner` receives an expression for a copy of the current row.
-    pub fn scan_row(
+    pub(crate) fn scan_row(
         &self,
         rel: RelIx,
         inner: impl FnOnce(TokenStream) -> TokenStream,
@@ -51,7 +51,7 @@ impl Cx<'_> {
         })
     }
     /// As [`Self::scan_row`], with a reference to each column instead of a copy of the row.
-    pub fn scan_columns(
+    pub(crate) fn scan_columns(
         &self,
         rel: RelIx,
         inner: impl FnOnce(&[TokenStream]) -> TokenStream,
@@ -153,7 +153,7 @@ impl Cx<'_> {
     }
     /// Whether a deleted row of a table cannot return in the same tick. Only `<+` or a lattice merge could bring it
     /// back.
-    pub fn deletions_are_final(&self, rel: RelIx) -> bool {
+    pub(crate) fn deletions_are_final(&self, rel: RelIx) -> bool {
         !self.rel(rel).columns.iter().any(|c| c.lattice.is_some()) && !self.scheduled(rel)
     }
     /// Releases the timer handles in a value that was removed from the first index.
@@ -365,7 +365,7 @@ impl Cx<'_> {
     }
 
     /// Generates the check that the declared keys of views hold at the fixpoint.
-    pub fn check_keys(&self) -> TokenStream {
+    pub(crate) fn check_keys(&self) -> TokenStream {
         let checks = self.all().filter(|&rel| self.rel(rel).checked_key.is_some()).map(|rel| {
             let (counts, over) = (field("kc", rel), field("over", rel));
             let (name, rules) = (self.name(rel), self.writers(rel));
@@ -558,7 +558,7 @@ impl Cx<'_> {
 
     /// Generates code that deletes all rows under `__key` in one operation. Returns `None` unless `columns` are the
     /// prefix of the first index.
-    pub fn delete_groups(&self, rel: RelIx, columns: &[usize]) -> Option<TokenStream> {
+    pub(crate) fn delete_groups(&self, rel: RelIx, columns: &[usize]) -> Option<TokenStream> {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return None };
         let first = indexes.first().filter(|p| p.prefix == columns && !self.needs_deleted_rows(rel, p))?;
         let (storage, dropped) = (first.write(), format_ident!("__dropped{}", rel.0));
@@ -803,7 +803,7 @@ impl Cx<'_> {
 }
 
 /// The method that releases a unit.
-pub fn release_name(unit: Unit) -> Ident {
+pub(crate) fn release_name(unit: Unit) -> Ident {
     match unit {
         Unit::View(rel) => format_ident!("__release{}", rel.0),
         Unit::Recursive(i) => format_ident!("__release_unit{i}"),

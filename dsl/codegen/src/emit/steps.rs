@@ -17,7 +17,7 @@ const SMALL: usize = 32;
 
 impl Cx<'_> {
     /// Whether a relation belongs to a recursive stratum.
-    pub fn in_fixpoint(&self, rel: RelIx) -> bool {
+    pub(crate) fn in_fixpoint(&self, rel: RelIx) -> bool {
         self.uses.in_fixpoint.contains(&rel)
     }
 
@@ -222,7 +222,7 @@ impl Cx<'_> {
         quote!(#(#checks)*)
     }
     /// Generates the key check of one event, if it has a key.
-    pub fn keyed_event(&self, rel: RelIx) -> TokenStream {
+    pub(crate) fn keyed_event(&self, rel: RelIx) -> TokenStream {
         let events = event_field(rel);
         match self.store(rel).shape {
             Shape::Event { set: true } => self.unique_key_check(rel, quote!(self.#events.as_slice())),
@@ -230,7 +230,7 @@ impl Cx<'_> {
         }
     }
     /// Generates the key check for the rows that `<+` has scheduled for an event's next tick.
-    pub fn keyed_next(&self, rel: RelIx) -> TokenStream {
+    pub(crate) fn keyed_next(&self, rel: RelIx) -> TokenStream {
         let (next, check) = (field("x", rel), self.unique_key_check(rel, quote!(__rows[..])));
         if check.is_empty() {
             return check;
@@ -531,7 +531,7 @@ impl Cx<'_> {
     }
 
     /// Generates the release of a unit of recursive views.
-    pub fn release_recursive(&self, i: usize) -> TokenStream {
+    pub(crate) fn release_recursive(&self, i: usize) -> TokenStream {
         let unit = &self.plan.recursive[i];
         let row = format_ident!("__row");
         if unit.insert_only {
@@ -648,7 +648,7 @@ impl Cx<'_> {
     }
 
     /// The work storage of a member of a recomputed unit.
-    pub fn work_fields(&self, rel: RelIx) -> Vec<(Ident, Physical)> {
+    pub(crate) fn work_fields(&self, rel: RelIx) -> Vec<(Ident, Physical)> {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return vec![] };
         indexes
             .iter()
@@ -656,7 +656,7 @@ impl Cx<'_> {
             .collect()
     }
     /// Generates calls that release all units, in order.
-    pub fn release_all(&self) -> TokenStream {
+    pub(crate) fn release_all(&self) -> TokenStream {
         let calls = self.plan.units.iter().map(|u: &Unit| {
             let name = release_name(*u);
             quote!(self.#name(__args);)

@@ -10,12 +10,12 @@
 //! [`crate::resolve`].
 
 pub mod aggregates;
-pub mod cycles;
+pub(crate) mod cycles;
 pub mod endless;
 pub mod events;
 pub mod ghosts;
 pub mod keys;
-pub mod lints;
+pub(crate) mod lints;
 mod migrations;
 pub mod races;
 pub mod repeats;

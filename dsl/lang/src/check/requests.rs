@@ -630,7 +630,7 @@ fn pattern_text(pattern: &Pattern) -> String {
 }
 
 /// A literal's text, which is equal for literals that differ only in leaf numbers and spans.
-pub fn literal_text(literal: &Literal) -> String {
+pub(crate) fn literal_text(literal: &Literal) -> String {
     match literal {
         Literal::Atom(a) => {
             format!("{}{}", if a.negated { "!" } else { "" }, atom_text(a, &Names(BTreeMap::new())))

@@ -40,7 +40,7 @@ pub(crate) struct Firing<'p> {
     /// The terms whose failure cancels it: its own, those of its block, and those of the events that drive it.
     pub needs: BTreeSet<String>,
     /// Whether it depends on other events of the tick, as when one input of the tick is chosen.
-    pub is_selective: bool,
+    pub(crate) is_selective: bool,
 }
 
 /// An expression that may have an arithmetic error.

@@ -31,7 +31,7 @@ impl Protocol {
     }
 
     /// The names that occur in some `require`.
-    pub fn required_names(&self) -> BTreeSet<String> {
+    pub(crate) fn required_names(&self) -> BTreeSet<String> {
         let mut named = BTreeSet::new();
         self.requires.iter().for_each(|require| idents(require.tokens.stream(), &mut named));
         named

@@ -93,7 +93,7 @@ pub fn has_event(p: &Protocol, body: &[Literal]) -> bool {
 }
 
 /// Whether an atom is a positive event or `new` of state. (`old` of an event is an error of its own.)
-pub fn is_driver(p: &Protocol, atom: &Atom) -> bool {
+pub(crate) fn is_driver(p: &Protocol, atom: &Atom) -> bool {
     !atom.negated && (atom.version == Version::New || p.relation(atom.rel).is_event())
 }
 

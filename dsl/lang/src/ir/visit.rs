@@ -152,7 +152,7 @@ visitor! {
 }
 
 /// Calls a function for every relation that the visited nodes name.
-pub struct Relations<'f>(pub &'f mut dyn FnMut(RelId));
+pub(crate) struct Relations<'f>(pub &'f mut dyn FnMut(RelId));
 
 impl Visit<'_> for Relations<'_> {
     fn relation(&mut self, rel: &RelId) {

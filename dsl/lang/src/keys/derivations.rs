@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Keys<'_> {
     /// The messages that never reach a node twice with equal contents: each determines the tick that sends it, and that
     /// tick sends one copy. Only [`Keys::of`] knows the senders.
-    pub fn sent_once(&self) -> BTreeSet<RelId> {
+    pub(crate) fn sent_once(&self) -> BTreeSet<RelId> {
         let repeated = self.repeated();
         let known = |rel: RelId| &self.known[rel.index()][..];
         let once = |rel: &RelId| {

@@ -9,7 +9,7 @@ use proc_macro2::{TokenStream, TokenTree};
 
 /// The names whose values can be recovered from the value of `e`. `is_injective` says whether a method without arguments is
 /// injective on a variable, as in `is_injective("a", "index")`.
-pub fn recoverable_names(e: &syn::Expr, is_injective: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
+pub(crate) fn recoverable_names(e: &syn::Expr, is_injective: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
     fn go(e: &syn::Expr, is_injective: &dyn Fn(&str, &str) -> bool, out: &mut Vec<String>) {
         match e {
             syn::Expr::Paren(p) => go(&p.expr, is_injective, out),
@@ -48,7 +48,7 @@ pub fn recoverable_names(e: &syn::Expr, is_injective: &dyn Fn(&str, &str) -> boo
 }
 
 /// Whether a pattern's variables determine the whole matched value: it omits nothing and has no alternatives.
-pub fn is_lossless(pattern: &NestedPattern) -> bool {
+pub(crate) fn is_lossless(pattern: &NestedPattern) -> bool {
     fn loses(tokens: TokenStream) -> bool {
         tokens.into_iter().any(|tree| match tree {
             TokenTree::Ident(i) => i == "_",
@@ -61,7 +61,7 @@ pub fn is_lossless(pattern: &NestedPattern) -> bool {
 }
 
 /// Whether an expression is a range, whose items all differ.
-pub fn is_range(e: &syn::Expr) -> bool {
+pub(crate) fn is_range(e: &syn::Expr) -> bool {
     match e {
         syn::Expr::Paren(p) => is_range(&p.expr),
         e => matches!(e, syn::Expr::Range(_)),

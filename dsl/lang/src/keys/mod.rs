@@ -15,7 +15,7 @@
 //! - For `t(k => v)`, `k` and the tick determine `v`.
 //! - An id from `unique()` determines the tick that generated it and all variables bound at that point, and hence
 //!   everything that those determine.
-//! - A `Req` determines its arguments. If it arrives only once ([`Keys::comes_once`]), it also determines the tick that
+//! - A `Req` determines its arguments. If it arrives only once, it also determines the tick that
 //!   takes it.
 //! - `let P = e`, `if a == b` and constructors give dependencies in both directions. Functions are pure.
 //!
@@ -46,7 +46,7 @@ use rule::{Compiled, Mark};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-pub use injective::{is_lossless, is_range, recoverable_names};
+pub(crate) use injective::{is_lossless, is_range, recoverable_names};
 
 /// The set of rows over which a dependency holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -141,7 +141,8 @@ impl<'p> Keys<'p> {
     }
 
     /// Whether rows of an event that agree in the columns `by` all occur in one tick.
-    pub fn comes_once(&self, rel: RelId, by: &[usize], span: Span) -> bool {
+    #[cfg(test)]
+    pub(crate) fn comes_once(&self, rel: RelId, by: &[usize], span: Span) -> bool {
         self.close(rel, by.iter().copied().fold(span.given(), Columns::with)).has(Columns::NOW)
     }
 

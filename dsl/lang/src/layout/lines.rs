@@ -5,7 +5,7 @@ use super::space::spaces;
 use crate::token::lex::{Kind, Tok};
 
 /// Statements that are longer than this are broken where they can be.
-pub const WIDTH: usize = 110;
+pub(crate) const WIDTH: usize = 110;
 /// One level of indentation.
 const STEP: usize = 4;
 

@@ -59,7 +59,7 @@ enum Place {
 }
 
 /// For each token of a statement, whether a space precedes it. The value for the first token is meaningless.
-pub fn spaces(toks: &[Tok]) -> Vec<bool> {
+pub(crate) fn spaces(toks: &[Tok]) -> Vec<bool> {
     // Diagnostic codes in an attribute contain hyphens, which get no spaces.
     if toks.first().is_some_and(|tok| tok.is("#")) && toks.last().is_some_and(|tok| tok.is("]")) {
         let apart =

@@ -60,7 +60,7 @@ pub use lower::lower;
 pub use pipeline::{
     Access, Col, Emit, Hole, Op, PExpr, Pipeline, RustExpr, Slot, Source, Start, Tail, Variable, Version,
 };
-pub use step::{Fixpoint, FixpointDelta, RecursiveUnit, RolePlan, Standing, Step, Unit};
+pub use step::{Fixpoint, RolePlan, Standing, Step, Unit};
 pub use types::{
     AggregateColumn, AggregateSpec, Class, Column, Dedup, Index, IndexIx, InputKind, RelIx, Relation, Track,
     ViewKind, ViewStorage,

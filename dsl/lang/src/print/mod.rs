@@ -13,7 +13,7 @@ pub mod order;
 mod rule;
 
 pub use order::{normalize, prune, read_by};
-pub use rule::{body_text, head_text, operator, rule_text};
+pub use rule::{body_text, operator, rule_text};
 
 use crate::ir::{Protocol, Relation};
 use crate::token::lex::{Kind, Tok};

@@ -255,14 +255,6 @@ pub fn body_text(ir: &Protocol, body: &[Literal]) -> String {
     one_line(&super::Printer::new(ir).body(body))
 }
 
-/// The text of a head as one line, without its operator.
-pub fn head_text(ir: &Protocol, rule: &Rule) -> String {
-    let bare = Rule { body: Vec::new(), ..rule.clone() };
-    let mut toks = super::Printer::new(ir).rule(&bare, 0, false);
-    toks.pop();
-    one_line(&toks)
-}
-
 fn one_line(toks: &[Tok]) -> String {
     let mut out = String::new();
     for (i, (tok, space)) in toks.iter().zip(crate::layout::space::spaces(toks)).enumerate() {

@@ -11,7 +11,7 @@ use proc_macro2::Span;
 use std::collections::BTreeMap;
 
 /// The inputs and state of type inference.
-pub struct Inference<'a> {
+pub(crate) struct Inference<'a> {
     /// The protocol; its columns' types are still to be filled in.
     pub protocol: &'a Protocol,
     /// Unification state.

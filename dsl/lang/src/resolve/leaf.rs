@@ -51,11 +51,11 @@ pub struct Leaves<'a> {
     /// The variables bound so far, each with the span of its first occurrence.
     pub bound: BTreeMap<String, Span>,
     /// Part of the body failed to parse, so a variable that seems unbound may be bound there.
-    pub has_broken_literal: bool,
+    pub(crate) has_broken_literal: bool,
     /// Variables that a later part of the body binds, used to improve error messages.
     pub later: BTreeMap<String, Span>,
     /// The names of closure parameters, used to improve error messages.
-    pub of_closures: BTreeSet<String>,
+    pub(crate) of_closures: BTreeSet<String>,
 }
 
 impl Leaves<'_> {
@@ -256,7 +256,7 @@ impl Leaves<'_> {
 }
 
 /// The span of a syntax node, from its first to its last token.
-pub fn expr_span(node: &impl ToTokens) -> Span {
+pub(crate) fn expr_span(node: &impl ToTokens) -> Span {
     let tokens: Vec<TokenTree> = node.to_token_stream().into_iter().collect();
     span_of(&tokens).unwrap_or_else(Span::call_site)
 }

@@ -15,7 +15,7 @@
 mod atoms;
 mod cut;
 mod declare;
-pub mod expr_type;
+pub(crate) mod expr_type;
 pub(crate) mod globals;
 mod head;
 mod infer;

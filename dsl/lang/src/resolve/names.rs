@@ -80,7 +80,7 @@ pub fn duplicate(ident: &Ident, first: Span) -> Diagnostic {
 }
 
 /// Returns an error if `ident` is a keyword of the language or of Rust, or is reserved for generated code.
-pub fn forbidden(ident: &Ident) -> Option<Diagnostic> {
+pub(crate) fn forbidden(ident: &Ident) -> Option<Diagnostic> {
     let name = ident.to_string();
     if syn::parse_str::<syn::Ident>(&name).is_err() {
         return Some(Diagnostic::error("reserved", ident.span(), format!("`{name}` is a Rust keyword")));

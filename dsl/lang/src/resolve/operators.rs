@@ -15,7 +15,7 @@ pub fn arity(relation: &Relation, verb: Verb) -> usize {
 }
 
 /// The error for a wrong number of values in a response.
-pub fn answer_arity(relation: &Relation, verb: Verb, given: usize, span: Span) -> Diagnostic {
+pub(crate) fn answer_arity(relation: &Relation, verb: Verb, given: usize, span: Span) -> Diagnostic {
     let name = &relation.name;
     let form = match (&relation.kind, verb) {
         (RelationKind::Request(request), Verb::Reply) => {
@@ -57,7 +57,7 @@ pub fn describe(relation: &Relation) -> &'static str {
 }
 
 /// Checks that a head's keyword, operator and receiver are valid for its relation.
-pub fn check_operator(
+pub(crate) fn check_operator(
     relation: &Relation,
     head: &Head,
     role_names: &[String],

@@ -13,7 +13,7 @@ use syn::punctuated::Punctuated;
 
 impl Leaves<'_> {
     /// The names that a pattern uses as variables. These are needed before the body is resolved in order.
-    pub fn pattern_names(raw: &Raw) -> Vec<Ident> {
+    pub(crate) fn pattern_names(raw: &Raw) -> Vec<Ident> {
         let parser = Punctuated::<syn::Pat, syn::Token![,]>::parse_terminated_with;
         let list =
             (|input: syn::parse::ParseStream| parser(input, syn::Pat::parse_multi)).parse2(raw.stream());
@@ -75,7 +75,7 @@ impl Leaves<'_> {
     }
 
     /// One pattern after `let`, `for` or `at`.
-    pub fn one_pattern(&mut self, raw: &Raw) -> Option<Pattern> {
+    pub(crate) fn one_pattern(&mut self, raw: &Raw) -> Option<Pattern> {
         let parsed = syn::Pat::parse_multi_with_leading_vert.parse2(raw.stream());
         let parsed = self.syntax(parsed, raw.span)?;
         if let syn::Pat::Type(t) = &parsed {

@@ -25,7 +25,7 @@ pub struct Rules<'a> {
     /// The collected diagnostics.
     pub errors: &'a mut Vec<Diagnostic>,
     /// Part of the current body failed to parse.
-    pub has_broken_literal: bool,
+    pub(crate) has_broken_literal: bool,
 }
 
 impl<'a> Rules<'a> {
@@ -287,7 +287,7 @@ impl<'a> Rules<'a> {
 }
 
 /// The error for a wrong number of arguments.
-pub fn arity_error(relation: &Relation, given: usize, span: Span) -> Diagnostic {
+pub(crate) fn arity_error(relation: &Relation, given: usize, span: Span) -> Diagnostic {
     let columns: Vec<&str> = relation.columns[..relation.named()].iter().map(|c| c.name.as_str()).collect();
     let n = columns.len();
     let mut error = Diagnostic::error(

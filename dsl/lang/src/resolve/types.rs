@@ -83,7 +83,7 @@ pub struct Types {
     /// For each part, the role that it was split from, whose addresses it shares.
     pub wholes: BTreeMap<String, String>,
     /// Names of roles, by number.
-    pub role_order: Vec<String>,
+    pub(crate) role_order: Vec<String>,
     /// Aliases, resolved.
     pub aliases: BTreeMap<String, Ty>,
     /// The names that `use` imports. They shadow built-in types.
@@ -98,7 +98,7 @@ impl Types {
         Ty::Var(self.bound.len() - 1)
     }
     /// The type of an integer literal without suffix.
-    pub fn fresh_integer(&mut self) -> Ty {
+    pub(crate) fn fresh_integer(&mut self) -> Ty {
         let ty = self.fresh();
         if let Ty::Var(v) = ty {
             self.integer[v] = true;
@@ -145,7 +145,7 @@ impl Types {
         }
     }
     /// Resolves the outermost constructor of a type, and keeps aliases.
-    pub fn shallow(&self, ty: &Ty) -> Ty {
+    pub(crate) fn shallow(&self, ty: &Ty) -> Ty {
         let mut ty = ty.clone();
         while let Ty::Var(v) = ty {
             match &self.bound[v] {
@@ -228,7 +228,7 @@ impl Types {
         }
     }
     /// Defaults undetermined integer literals to `u64`, the type of all counts in the language.
-    pub fn default_integers(&mut self) {
+    pub(crate) fn default_integers(&mut self) {
         for v in 0..self.bound.len() {
             if self.bound[v].is_none() && self.integer[v] {
                 self.bound[v] = Some(Ty::known("u64"));
@@ -266,7 +266,7 @@ impl Types {
 }
 
 /// Token text without the spaces that `TokenStream` puts everywhere.
-pub fn compact_type_text(text: &str) -> String {
+pub(crate) fn compact_type_text(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text.chars().peekable();
     while let Some(c) = rest.next() {

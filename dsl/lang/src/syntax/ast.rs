@@ -261,7 +261,7 @@ pub struct Head {
     /// The operator.
     pub op: Op,
     /// The span of the operator.
-    pub op_span: Span,
+    pub(crate) op_span: Span,
     /// The span of everything before the operator.
     pub span: Span,
 }

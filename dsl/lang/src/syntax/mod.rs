@@ -17,7 +17,7 @@
 #![allow(clippy::result_large_err)]
 
 pub(crate) mod allowed;
-pub mod ast;
+pub(crate) mod ast;
 mod globals;
 pub(crate) mod items;
 mod locals;

@@ -9,7 +9,7 @@ use crate::token::cursor::{Cursor, Raw, find_assign, is_punct, is_word, join, sp
 use proc_macro2::{Delimiter, Spacing, Span, TokenTree};
 
 /// The position and kind of the first rule operator outside brackets.
-pub fn find_op(tokens: &[TokenTree]) -> Option<(usize, Op)> {
+pub(crate) fn find_op(tokens: &[TokenTree]) -> Option<(usize, Op)> {
     (0..tokens.len()).find_map(|i| {
         let TokenTree::Punct(p) = &tokens[i] else { return None };
         if p.as_char() != '<' || p.spacing() != Spacing::Joint {
@@ -384,7 +384,7 @@ pub fn never(docs: Vec<String>, tokens: &[TokenTree], errors: &mut Vec<Diagnosti
 }
 
 /// Splits a statement into its doc comment and the rest.
-pub fn docs_of(tokens: &[TokenTree]) -> (Vec<String>, &[TokenTree]) {
+pub(crate) fn docs_of(tokens: &[TokenTree]) -> (Vec<String>, &[TokenTree]) {
     let mut docs = Vec::new();
     let mut i = 0;
     while let (true, Some(TokenTree::Group(g))) = (is_punct(tokens.get(i), '#'), tokens.get(i + 1)) {

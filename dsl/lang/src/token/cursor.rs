@@ -51,7 +51,7 @@ pub fn flatten(stream: TokenStream) -> Vec<TokenTree> {
 }
 
 /// The span from the first to the last token.
-pub fn span_of(tokens: &[TokenTree]) -> Option<Span> {
+pub(crate) fn span_of(tokens: &[TokenTree]) -> Option<Span> {
     Some(join(tokens.first()?.span(), tokens.last()?.span()))
 }
 
@@ -85,7 +85,7 @@ pub fn is_member(tokens: &[TokenTree], at: usize) -> bool {
 
 /// Splits at commas outside of groups and of angle brackets. `types` says that `<` opens a bracket
 /// everywhere; otherwise it does so after `::` only, since it may be a comparison.
-pub fn split_commas(tokens: &[TokenTree], types: bool) -> Vec<&[TokenTree]> {
+pub(crate) fn split_commas(tokens: &[TokenTree], types: bool) -> Vec<&[TokenTree]> {
     let mut parts = Vec::new();
     let (mut start, mut depth) = (0, 0usize);
     for (i, tree) in tokens.iter().enumerate() {
@@ -111,7 +111,7 @@ pub fn split_commas(tokens: &[TokenTree], types: bool) -> Vec<&[TokenTree]> {
 }
 
 /// The position of a single `=` outside groups that is not part of a comparison, `=>` or `..=`.
-pub fn find_assign(tokens: &[TokenTree]) -> Option<usize> {
+pub(crate) fn find_assign(tokens: &[TokenTree]) -> Option<usize> {
     (0..tokens.len()).find(|&i| {
         let TokenTree::Punct(p) = &tokens[i] else { return false };
         let joined = matches!(i.checked_sub(1).map(|j| &tokens[j]),
@@ -124,13 +124,13 @@ pub fn find_assign(tokens: &[TokenTree]) -> Option<usize> {
 }
 
 /// The position of `=>` outside groups.
-pub fn find_fat_arrow(tokens: &[TokenTree]) -> Option<usize> {
+pub(crate) fn find_fat_arrow(tokens: &[TokenTree]) -> Option<usize> {
     (0..tokens.len()).find(|&i| is_pair(tokens, i, ['=', '>']))
 }
 
 /// Reads token trees one after the other.
 #[derive(Clone)]
-pub struct Cursor<'a> {
+pub(crate) struct Cursor<'a> {
     tokens: &'a [TokenTree],
     at: usize,
     /// Where to point if the tokens end too soon.
@@ -159,7 +159,7 @@ impl<'a> Cursor<'a> {
         self.at >= self.tokens.len()
     }
     /// Takes the next token tree.
-    pub fn bump(&mut self) -> Option<&'a TokenTree> {
+    pub(crate) fn bump(&mut self) -> Option<&'a TokenTree> {
         let tree = self.tokens.get(self.at);
         self.at += 1;
         tree
@@ -175,28 +175,28 @@ impl<'a> Cursor<'a> {
         self.peek().map_or(self.end, |t| t.span())
     }
     /// The span of the token taken last.
-    pub fn last_span(&self) -> Span {
+    pub(crate) fn last_span(&self) -> Span {
         self.at.checked_sub(1).and_then(|i| self.tokens.get(i)).map_or(self.end, |t| t.span())
     }
     /// Whether the next token is this word.
-    pub fn at_word(&self, word: &str) -> bool {
+    pub(crate) fn at_word(&self, word: &str) -> bool {
         is_word(self.peek(), word)
     }
     /// Takes this word if it is next.
-    pub fn eat_word(&mut self, word: &str) -> Option<Span> {
+    pub(crate) fn eat_word(&mut self, word: &str) -> Option<Span> {
         if !self.at_word(word) {
             return None;
         }
         self.bump().map(|t| t.span())
     }
     /// Takes this character if it is next.
-    pub fn eat(&mut self, c: char) -> bool {
+    pub(crate) fn eat(&mut self, c: char) -> bool {
         let hit = is_punct(self.peek(), c);
         self.at += hit as usize;
         hit
     }
     /// Takes these two characters if they are next.
-    pub fn eat_pair(&mut self, pair: [char; 2]) -> bool {
+    pub(crate) fn eat_pair(&mut self, pair: [char; 2]) -> bool {
         let hit = is_pair(self.tokens, self.at, pair);
         self.at += 2 * hit as usize;
         hit
@@ -235,7 +235,7 @@ impl<'a> Cursor<'a> {
         }
     }
     /// Whether a group with this delimiter is next.
-    pub fn at_group(&self, delimiter: Delimiter) -> bool {
+    pub(crate) fn at_group(&self, delimiter: Delimiter) -> bool {
         matches!(self.peek(), Some(TokenTree::Group(g)) if g.delimiter() == delimiter)
     }
     /// Takes a literal.

@@ -33,7 +33,7 @@ pub struct Tok {
     /// Its text.
     pub text: String,
     /// Line breaks between it and its predecessor (2 and more: an empty line).
-    pub newlines: usize,
+    pub(crate) newlines: usize,
     /// Column of its first character, from 0.
     pub column: usize,
     /// Offset of its first byte.
@@ -46,7 +46,7 @@ impl Tok {
         Tok { kind, text: text.into(), newlines: 0, column: 0, start: 0 }
     }
     /// Whether it is a comment.
-    pub fn is_comment(&self) -> bool {
+    pub(crate) fn is_comment(&self) -> bool {
         matches!(self.kind, Kind::LineComment | Kind::BlockComment)
     }
     /// Whether it is this operator, bracket or word.
@@ -57,7 +57,7 @@ impl Tok {
 
 /// Text that is not a sequence of tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LexError {
+pub(crate) struct LexError {
     /// The byte offset of the error.
     pub offset: usize,
     /// A description of the error.
@@ -87,7 +87,7 @@ pub(crate) fn advance(column: usize, c: char) -> usize {
 }
 
 /// Splits source text into tokens and comments. A byte order mark is skipped, and CRLF within a token becomes LF.
-pub fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
+pub(crate) fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
     let mut toks: Vec<Tok> = Vec::new();
     let mut at = if source.starts_with(super::BOM) { super::BOM.len() } else { 0 };
     let (mut newlines, mut column, mut angles) = (0, 0, Angles::default());
@@ -117,7 +117,7 @@ pub fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
 }
 
 /// The tokens of a stream. They have no positions, line breaks or comments.
-pub fn from_stream(stream: &TokenStream) -> Vec<Tok> {
+pub(crate) fn from_stream(stream: &TokenStream) -> Vec<Tok> {
     let mut toks = Vec::new();
     walk(stream, &mut toks, &mut Angles::default());
     toks

@@ -8,9 +8,9 @@ use crate::diag::Diagnostic;
 use proc_macro2::{Delimiter, Span, TokenStream, TokenTree};
 
 /// How deeply brackets may nest, including the `<…>` of types.
-pub const MAX_NESTING: usize = 2048;
+pub(crate) const MAX_NESTING: usize = 2048;
 /// How many tokens a statement or expression may have. Of the items in its brackets, only the longest counts.
-pub const MAX_TOKENS: usize = 20_000;
+pub(crate) const MAX_TOKENS: usize = 20_000;
 /// A stack of this many bytes is enough for source within the limits, even in an unoptimised build.
 pub const STACK_BYTES: usize = 256 << 20;
 

@@ -2,7 +2,7 @@
 //! [`limits`] refuses those that are too deep for recursive passes.
 
 pub mod cursor;
-pub mod lex;
+pub(crate) mod lex;
 pub mod limits;
 
 use proc_macro2::{LexError, TokenStream};

@@ -19,7 +19,7 @@ const CACHE: usize = 64 << 20;
 const ALL: TableDefinition<&str, &[u8]> = TableDefinition::new("all");
 
 /// Storage in one file.
-pub struct Embedded {
+pub(crate) struct Embedded {
     file: Arc<File>,
     changes: Queue<Change, ()>,
 }

@@ -30,7 +30,7 @@ pub(super) enum Verify {
 pub(super) struct Options {
     pub verify: Verify,
     /// The file of trusted authorities, in place of the system's.
-    pub authorities: Option<String>,
+    pub(crate) authorities: Option<String>,
     /// The file of the client's certificate.
     pub certificate: Option<String>,
     /// The file of the client's key, unless the key is in the certificate's file.

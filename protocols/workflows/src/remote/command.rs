@@ -121,7 +121,7 @@ pub(super) enum Position {
 }
 
 impl Position {
-    pub fn in_transaction(self) -> bool {
+    pub(crate) fn in_transaction(self) -> bool {
         matches!(self, Position::Transaction | Position::Callee)
     }
 }

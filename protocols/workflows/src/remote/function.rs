@@ -55,7 +55,7 @@ impl RemoteFunction {
     }
 
     /// Sets the timeout of later requests.
-    pub fn set_timeout(&self, seconds: f64) {
+    pub(crate) fn set_timeout(&self, seconds: f64) {
         if seconds > 0.0 && seconds <= LONGEST_TIMEOUT {
             self.limits().seconds = seconds;
         }

@@ -45,7 +45,7 @@ impl History {
     }
 
     /// Appends a record. If no request could carry it, the step gets an error in place of its outcome.
-    pub fn push_within_limit(&mut self, mut record: Value) {
+    pub(crate) fn push_within_limit(&mut self, mut record: Value) {
         let json = record.to_string();
         let size = escaped_size(&json);
         let Some(limit) = self.limit.filter(|limit| size >= SMALL && self.bytes + size > *limit) else {
@@ -73,7 +73,7 @@ impl History {
     }
 
     /// Notes how many records the function has cached. Returns whether the next request will differ.
-    pub fn set_cached(&self, count: usize) -> bool {
+    pub(crate) fn set_cached(&self, count: usize) -> bool {
         let count = count.min(self.len());
         self.cached.swap(count, Relaxed) != count
     }

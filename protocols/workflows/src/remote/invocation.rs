@@ -42,7 +42,7 @@ pub(super) struct Invocation {
     /// For each signal that is sent repeatedly, the number of values received.
     pub received: BTreeMap<String, u64>,
     /// The idempotency key of the step that its retry policy is repeating, and the number of its failed attempts.
-    pub retried: Option<(CallId, u64)>,
+    pub(crate) retried: Option<(CallId, u64)>,
     functions: Signatures,
     run: String,
     arguments: Value,

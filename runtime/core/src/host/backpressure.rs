@@ -93,7 +93,7 @@ impl<S: Sock> Cluster<'_, S> {
 
     /// Whether most nodes of a peer's role, and more than one, are far behind. This node then exits instead of evicting
     /// them: its crash accounts for the dropped messages as well, and one bad network link must not stop a majority.
-    pub fn most_are_behind(&self, peer: u32) -> bool {
+    pub(crate) fn most_are_behind(&self, peer: u32) -> bool {
         let is_behind = |other: &u32| {
             let other = &self.net.peers[*other];
             other.is_evicted() || other.stream.overdue() > self.config.limits.queue_bytes / 2
@@ -123,7 +123,7 @@ impl Backpressure {
     }
 
     #[inline]
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.behind
     }
 
@@ -157,7 +157,7 @@ impl Backpressure {
     }
 
     #[inline]
-    pub fn disk_advanced(&mut self, now: Duration) {
+    pub(crate) fn disk_advanced(&mut self, now: Duration) {
         self.disk.advanced_at = now;
     }
 
@@ -172,7 +172,7 @@ impl Backpressure {
 
     /// Whether neither this node nor a peer delays requests.
     #[inline]
-    pub fn admits<S: Sock>(&self, cluster: &Cluster<S>, now: Duration) -> bool {
+    pub(crate) fn admits<S: Sock>(&self, cluster: &Cluster<S>, now: Duration) -> bool {
         let delays = |(peer, receiver): (u32, &Receiver)| receiver.pressed && self.delays(peer, cluster, now);
         !self.pressed && !self.behind && !(0..).zip(&self.receivers).any(delays)
     }
@@ -268,7 +268,7 @@ impl Backpressure {
     }
 
     /// Whether the peer has fallen too far behind. Output that still waits for a WAL is not the peer's fault.
-    pub fn must_evict<S: Sock>(
+    pub(crate) fn must_evict<S: Sock>(
         &self,
         peer: u32,
         cluster: &Cluster<S>,

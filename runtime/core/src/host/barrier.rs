@@ -91,26 +91,26 @@ impl Barrier {
         self.waiting.is_some()
     }
 
-    pub fn includes(&self, peer: u32) -> bool {
+    pub(crate) fn includes(&self, peer: u32) -> bool {
         self.group.contains(&peer)
     }
 
     /// The member whose restart forces this node to reset.
     #[inline]
-    pub fn restarted_member(&self) -> Option<u32> {
+    pub(crate) fn restarted_member(&self) -> Option<u32> {
         self.restarted
     }
 
     /// Records a handshake from another incarnation of the peer than the last one. Streams and sequencers rely on no
     /// message passing from one incarnation of the group into another.
-    pub fn peer_restarted(&mut self, peer: u32) {
+    pub(crate) fn peer_restarted(&mut self, peer: u32) {
         if self.includes(peer) && !self.is_waiting() {
             self.restarted = Some(peer);
         }
     }
 
     /// Discards the peer's confirmation, because it has sent a new handshake.
-    pub fn reconnected(&mut self, peer: u32) {
+    pub(crate) fn reconnected(&mut self, peer: u32) {
         if let Some(waiting) = &mut self.waiting {
             waiting.confirmed.remove(&peer);
         }
@@ -160,13 +160,13 @@ impl Barrier {
     }
 
     /// The payload that confirms the current view to a peer, if that peer is a member.
-    pub fn confirmation(&self, peer: u32, peers: &Peers, members: &Membership) -> Option<Vec<u8>> {
+    pub(crate) fn confirmation(&self, peer: u32, peers: &Peers, members: &Membership) -> Option<Vec<u8>> {
         let view = self.includes(peer).then(|| self.view(peers, members))??;
         Some([CONFIRMATION, &view.to_le_bytes()].concat())
     }
 
     /// Records the payload of a peer's heartbeat, if it is a confirmation.
-    pub fn on_heartbeat(&mut self, peer: u32, payload: &[u8]) {
+    pub(crate) fn on_heartbeat(&mut self, peer: u32, payload: &[u8]) {
         if let Some(waiting) = &mut self.waiting
             && let Some(Ok(view)) = payload.strip_prefix(CONFIRMATION).map(<[u8; 8]>::try_from)
         {

@@ -22,7 +22,7 @@ pub(super) struct Session {
     pub boot: Option<u64>,
     pub handshake: u64,
     /// The client sent something malformed, asked for too much, or ended its session.
-    pub banned: bool,
+    pub(crate) banned: bool,
     /// The client wants speculative responses, and its requests carry their dependencies.
     pub speculates: bool,
     /// Responses carry their dependencies, and are sent without waiting for the WAL.
@@ -41,7 +41,7 @@ pub(super) struct Session {
 impl Session {
     /// Starts a frame of requests for the macro-step that follows `steps` earlier ones.
     #[inline]
-    pub fn begin_frame(&mut self, steps: u64) {
+    pub(crate) fn begin_frame(&mut self, steps: u64) {
         if self.seen_for != steps {
             self.seen_for = steps;
             self.seen.clear();
@@ -50,7 +50,7 @@ impl Session {
 
     /// Records a `resend` request, and returns whether the macro-step already has it.
     #[inline]
-    pub fn is_duplicate(&mut self, number: u64) -> bool {
+    pub(crate) fn is_duplicate(&mut self, number: u64) -> bool {
         // Numbers nearly always increase.
         let is_last = self.seen.last().is_none_or(|last| *last < number);
         let found = if is_last { Err(self.seen.len()) } else { self.seen.binary_search(&number) };
@@ -64,7 +64,7 @@ impl Session {
     }
 
     /// Records the client's progress, and returns whether it is connected and has read recently.
-    pub fn keeps_reading(&mut self, now: Duration) -> bool {
+    pub(crate) fn keeps_reading(&mut self, now: Duration) -> bool {
         let acked = self.stream.acked_seq();
         if self.stream.overdue() == 0 || self.read.0 != acked {
             self.read = (acked, now);
@@ -73,7 +73,7 @@ impl Session {
     }
 
     /// Whether the client is disconnected, and cannot or did not come back.
-    pub fn has_expired(&self, now: Duration) -> bool {
+    pub(crate) fn has_expired(&self, now: Duration) -> bool {
         self.link.is_none() && (self.banned || now.saturating_sub(self.disconnected_at) > GRACE)
     }
 }
@@ -137,14 +137,14 @@ impl Clients {
     }
 
     #[inline]
-    pub fn mark_dirty(&mut self, slot: usize) {
+    pub(crate) fn mark_dirty(&mut self, slot: usize) {
         if !std::mem::replace(&mut self[slot].dirty, true) {
             self.dirty.push(slot);
         }
     }
 
     #[inline]
-    pub fn dirty_len(&self) -> usize {
+    pub(crate) fn dirty_len(&self) -> usize {
         self.dirty.len()
     }
 
@@ -155,7 +155,7 @@ impl Clients {
     }
 
     #[inline]
-    pub fn each_dirty(&mut self, mut visit: impl FnMut(&mut Session)) {
+    pub(crate) fn each_dirty(&mut self, mut visit: impl FnMut(&mut Session)) {
         for &slot in &self.dirty {
             if let Some(session) = &mut self.slots[slot] {
                 visit(session);
@@ -173,7 +173,7 @@ impl Clients {
 
     /// Ends the round's write, after [`Clients::clean`] for each dirty client.
     #[inline]
-    pub fn clear_dirty(&mut self) {
+    pub(crate) fn clear_dirty(&mut self) {
         self.dirty.clear();
     }
 }

@@ -73,27 +73,27 @@ impl Clock {
     }
 
     #[inline]
-    pub fn wall_ms(&self) -> u64 {
+    pub(crate) fn wall_ms(&self) -> u64 {
         self.wall_ms
     }
 
-    pub fn started_at(&self) -> Duration {
+    pub(crate) fn started_at(&self) -> Duration {
         self.started_at
     }
 
     /// When the node started, or last resumed after a pause or a long tick. Earlier silence says nothing about peers.
-    pub fn resumed_at(&self) -> Duration {
+    pub(crate) fn resumed_at(&self) -> Duration {
         self.resumed_at
     }
 
     /// Forgets a peer's clock, which may have been set before a restart.
-    pub fn reconnected(&mut self, peer: u32) {
+    pub(crate) fn reconnected(&mut self, peer: u32) {
         self.leads[peer as usize] = Lead::default();
     }
 
     /// Records the payload of a peer's heartbeat, if it is a clock. Clocks do not jump while a node runs, so the
     /// difference stays valid.
-    pub fn on_heartbeat(&mut self, peer: u32, payload: &[u8], config: &Config, members: &Membership) {
+    pub(crate) fn on_heartbeat(&mut self, peer: u32, payload: &[u8], config: &Config, members: &Membership) {
         if !self.leads[peer as usize].read(payload, self.wall_ms) {
             return;
         }
@@ -122,19 +122,19 @@ impl Clock {
     }
 
     /// The agreed time, in milliseconds since 1970.
-    pub fn agreed_ms(&self) -> Option<u64> {
+    pub(crate) fn agreed_ms(&self) -> Option<u64> {
         self.agreed.0.map(|lead| self.wall_ms.saturating_add_signed(lead))
     }
 
     /// The greatest timestamp that a request may have as its number.
     #[inline]
-    pub fn latest_number(&self) -> u64 {
+    pub(crate) fn latest_number(&self) -> u64 {
         self.wall_ms.saturating_add_signed(self.behind_ms).saturating_mul(1000).saturating_add(AHEAD)
     }
 
     /// Fails if a client's clock, in microseconds, is minutes off. Its requests would look like old retries, or make
     /// those of others look so.
-    pub fn check_client(&self, clock_us: u64) -> Result<(), Refusal> {
+    pub(crate) fn check_client(&self, clock_us: u64) -> Result<(), Refusal> {
         let ahead_us = clock_us.checked_signed_diff(self.latest_number() - AHEAD).unwrap_or(i64::MAX);
         if ahead_us.unsigned_abs() > AHEAD {
             Err(Refusal::Clock { ahead_ms: ahead_us / 1000 })
@@ -144,7 +144,7 @@ impl Clock {
     }
 
     /// Fails if a request claims a time that the nodes have not reached.
-    pub fn check_claim(&self, claimed_ms: u64) -> Result<(), Refusal> {
+    pub(crate) fn check_claim(&self, claimed_ms: u64) -> Result<(), Refusal> {
         match claimed_ms.saturating_sub(self.agreed_ms().unwrap_or(0)) {
             0..=CLAIM_AHEAD_MS => Ok(()),
             ahead_ms => Err(Refusal::Clock { ahead_ms: ahead_ms.try_into().unwrap_or(i64::MAX) }),

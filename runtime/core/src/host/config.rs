@@ -92,7 +92,7 @@ pub struct Config {
     /// By tag: whether the request may be retried.
     pub resend: Vec<bool>,
     /// By tag: whether the response is sent before the changes behind it are durable.
-    pub early_answers: Vec<bool>,
+    pub(crate) early_answers: Vec<bool>,
     /// By tag of a request: the tag of its event `gone`, if a rule reads that.
     pub gone: BTreeMap<u16, u16>,
     /// Whether the numbers of requests are used as timestamps, so that none may come from the future.

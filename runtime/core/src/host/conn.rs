@@ -103,7 +103,7 @@ pub(super) struct Conn<S> {
     /// The last write was short. A readiness event reports when the socket accepts more.
     pub blocked: bool,
     pub last_heard: Duration,
-    pub last_wrote: Duration,
+    pub(crate) last_wrote: Duration,
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
@@ -223,7 +223,7 @@ impl<S: Sock> Conn<S> {
     }
 
     /// The next frame, if it has its own allocation.
-    pub fn own_frame(&self) -> Option<&Bytes> {
+    pub(crate) fn own_frame(&self) -> Option<&Bytes> {
         self.arrived.as_ref()
     }
 
@@ -242,7 +242,7 @@ impl<S: Sock> Conn<S> {
         points::of(self.next())
     }
 
-    pub fn consume(&mut self, n: usize) {
+    pub(crate) fn consume(&mut self, n: usize) {
         self.was_long = LONG_FRAMES.contains(&n);
         if self.arrived.take().is_some() {
             return;

@@ -50,7 +50,7 @@ pub(super) struct Handshakes {
 impl Handshakes {
     /// Whether this node must exit in place of the peers whose messages it has dropped.
     #[inline]
-    pub fn must_exit(&self) -> bool {
+    pub(crate) fn must_exit(&self) -> bool {
         self.must_exit
     }
 }

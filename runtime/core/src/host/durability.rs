@@ -93,41 +93,41 @@ impl Durability {
     }
 
     #[inline]
-    pub fn blocks_input(&self) -> bool {
+    pub(crate) fn blocks_input(&self) -> bool {
         self.blocks_input
     }
 
-    pub fn held_rounds(&self) -> usize {
+    pub(crate) fn held_rounds(&self) -> usize {
         self.held.len()
     }
 
     /// The time and the record of the oldest round whose outputs are held.
-    pub fn oldest_held(&self) -> Option<(Duration, u64)> {
+    pub(crate) fn oldest_held(&self) -> Option<(Duration, u64)> {
         self.held.front().map(|held| (held.at, held.record))
     }
 
     /// The dependencies of the last held round that `is_late`, or else of the first. Later rounds depend on all that
     /// earlier ones do.
-    pub fn late_dependencies(&self, is_late: impl Fn(Duration) -> bool) -> Option<&Points> {
+    pub(crate) fn late_dependencies(&self, is_late: impl Fn(Duration) -> bool) -> Option<&Points> {
         let late = self.held.partition_point(|held| is_late(held.at));
         self.held.get(late.saturating_sub(1)).map(|held| &held.on)
     }
 
     /// Whether a record up to `record` has durable events that the application has not received.
-    pub fn holds_events(&self, record: u64) -> bool {
+    pub(crate) fn holds_events(&self, record: u64) -> bool {
         self.held.iter().any(|held| held.record <= record && !held.events.ends.is_empty())
     }
 
     /// Returns whether a snapshot may replace the WAL: the application has received all durable events in it.
     /// Otherwise input is blocked, because under load that might never happen.
-    pub fn prepare_snapshot(&mut self) -> bool {
+    pub(crate) fn prepare_snapshot(&mut self) -> bool {
         self.blocks_input = !self.events.ends.is_empty() || self.holds_events(u64::MAX);
         !self.blocks_input
     }
 
     /// Fails if a tick's changes do not fit into the round's record.
     #[inline]
-    pub fn check_room(&self, out: &Outbox, outside: &impl Environment) -> Result<(), Broken> {
+    pub(crate) fn check_room(&self, out: &Outbox, outside: &impl Environment) -> Result<(), Broken> {
         #[cold]
         fn too_long() -> Broken {
             let message = "4 GB of durable rows or snapshots changed at once, which is more than one WAL record can hold";
@@ -193,14 +193,18 @@ impl Durability {
     }
 
     /// Appends a record without changes or dependencies, which says that the state is certain.
-    pub fn append_empty(&mut self, outside: &mut impl Environment) {
+    pub(crate) fn append_empty(&mut self, outside: &mut impl Environment) {
         self.appended = outside.append(&mut Vec::new());
     }
 
     /// Starts the calls that need not wait for the WAL, and returns their numbers. A crash that loses what such a call
     /// depends on ends the call, too.
     #[inline]
-    pub fn start_early_calls(&mut self, config: &Config, outside: &mut impl Environment) -> Range<u64> {
+    pub(crate) fn start_early_calls(
+        &mut self,
+        config: &Config,
+        outside: &mut impl Environment,
+    ) -> Range<u64> {
         let first = self.calls_started;
         if self.calls.ends.is_empty() || config.early.is_empty() {
             return first..first;
@@ -237,13 +241,13 @@ impl Durability {
 
     /// Whether the round's outputs need not wait for this node's WAL.
     #[inline]
-    pub fn is_caught_up(&self) -> bool {
+    pub(crate) fn is_caught_up(&self) -> bool {
         self.held.is_empty() && self.changed <= self.durable
     }
 
     /// Releases the outputs of the current round, which wait for nothing.
     #[inline]
-    pub fn release_round<O: Environment>(
+    pub(crate) fn release_round<O: Environment>(
         &mut self,
         spans: Vec<Span>,
         net: &mut Network<O::Sock>,
@@ -311,7 +315,7 @@ impl Durability {
 
     /// Releases the held rounds whose record is durable and whose dependencies are certain.
     #[inline(never)]
-    pub fn release_held<O: Environment>(
+    pub(crate) fn release_held<O: Environment>(
         &mut self,
         is_certain: impl Fn(&Points) -> bool,
         net: &mut Network<O::Sock>,
@@ -341,26 +345,26 @@ impl Durability {
     }
 
     /// Forgets the outputs for a peer whose stream was dropped.
-    pub fn forget_peer(&mut self, peer: u32) {
+    pub(crate) fn forget_peer(&mut self, peer: u32) {
         self.held.iter_mut().for_each(|held| held.peers.retain(|&(other, _)| other != peer));
     }
 
     /// Forgets the outputs for the clients in these sorted slots, which other clients may get.
-    pub fn forget_clients(&mut self, slots: &[usize]) {
+    pub(crate) fn forget_clients(&mut self, slots: &[usize]) {
         for held in &mut self.held {
             held.clients.retain(|(slot, _)| slots.binary_search(slot).is_err());
         }
     }
 
     /// Discards the record, durable events and calls of the current round.
-    pub fn discard_round(&mut self) {
+    pub(crate) fn discard_round(&mut self) {
         self.record.clear();
         clear(&mut self.events);
         clear(&mut self.calls);
     }
 
     /// Withdraws all unreleased outputs of the rounds after `round`.
-    pub fn withdraw_after<S>(&mut self, round: u64, net: &mut Network<S>) {
+    pub(crate) fn withdraw_after<S>(&mut self, round: u64, net: &mut Network<S>) {
         self.held.retain(|held| held.round <= round);
         let peers: FxHashMap<u32, u64> = self.held.iter().flat_map(|held| &held.peers).copied().collect();
         let clients: FxHashMap<usize, u64> =

@@ -51,7 +51,7 @@ impl Watched {
     }
 
     /// Handles the notice [`HEARD`] or [`LEFT`].
-    pub fn on_notice(&mut self, req: Req, notice: u16) {
+    pub(crate) fn on_notice(&mut self, req: Req, notice: u16) {
         if let Some(message) = self.end(req).filter(|_| notice == LEFT) {
             self.gone.insert(req, message);
         }
@@ -64,11 +64,11 @@ impl Watched {
     }
 
     #[inline]
-    pub fn any_gone(&self) -> bool {
+    pub(crate) fn any_gone(&self) -> bool {
         !self.gone.is_empty()
     }
 
-    pub fn take_gone(&mut self) -> impl Iterator<Item = Gone> + use<> {
+    pub(crate) fn take_gone(&mut self) -> impl Iterator<Item = Gone> + use<> {
         std::mem::take(&mut self.gone).into_values()
     }
 

@@ -19,7 +19,7 @@ const LAST_WORK: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) struct Shutdown {
     since: Duration,
-    pub last_output: Duration,
+    pub(crate) last_output: Duration,
 }
 
 impl<O: Environment> Host<O> {

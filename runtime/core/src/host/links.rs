@@ -39,7 +39,7 @@ pub(super) enum With {
 pub(super) struct Link<S> {
     pub conn: Conn<S>,
     /// The rounds for which the next frame, a traced one, has waited.
-    pub trace_waits: u32,
+    pub(crate) trace_waits: u32,
     number: usize,
     with: With,
     /// The socket may hold more input.
@@ -57,12 +57,12 @@ impl<S> Link<S> {
     }
 
     /// Whether something has arrived recently enough for the other end to count as alive.
-    pub fn is_lively(&self, now: Duration) -> bool {
+    pub(crate) fn is_lively(&self, now: Duration) -> bool {
         now.saturating_sub(self.conn.last_heard) < 2 * PROGRESS_TIMEOUT
     }
 
     /// Whether the connection, or its handshake, has timed out. Silence before `resumed_at` does not count.
-    pub fn has_timed_out(&self, now: Duration, resumed_at: Duration) -> bool {
+    pub(crate) fn has_timed_out(&self, now: Duration, resumed_at: Duration) -> bool {
         let silent = now.saturating_sub(self.conn.last_heard.max(resumed_at)) > SILENT;
         match self.with {
             With::Stranger | With::Dialled(_) | With::HelloSent(_) => {
@@ -76,7 +76,7 @@ impl<S> Link<S> {
     }
 
     /// Records that the handshake was sent to the node that was dialled.
-    pub fn handshake_sent(&mut self, peer: u32) {
+    pub(crate) fn handshake_sent(&mut self, peer: u32) {
         self.with = With::HelloSent(peer);
     }
 }
@@ -148,14 +148,14 @@ impl<S: Sock> Links<S> {
         self.clients
     }
 
-    pub fn has_room(&self, max_clients: usize) -> bool {
+    pub(crate) fn has_room(&self, max_clients: usize) -> bool {
         let open = self.strangers.len() + self.tools.len() + self.clients;
         open < max_clients.saturating_add(self.routes.len() + STRANGERS)
     }
 
     /// The oldest connection of neither a node nor a client, once it has had time for a handshake. It is of the more
     /// numerous kind, so that a flood does not displace the tool that investigates it.
-    pub fn evictable(&self, now: Duration, resumed_at: Duration) -> Option<usize> {
+    pub(crate) fn evictable(&self, now: Duration, resumed_at: Duration) -> Option<usize> {
         let crowd = if self.tools.len() > self.strangers.len() { &self.tools } else { &self.strangers };
         let time = PROGRESS_TIMEOUT.min(TURN * (self.strangers.len() + self.tools.len()) as u32);
         crowd.first().filter(|(opened, _)| now >= resumed_at.max(*opened) + time).map(|&(_, number)| number)
@@ -245,30 +245,30 @@ impl<S: Sock> Links<S> {
         self.table[self.route(peer)?].as_deref().filter(|link| link.with == With::Node(peer))
     }
 
-    pub fn connection_mut(&mut self, peer: u32) -> Option<&mut Link<S>> {
+    pub(crate) fn connection_mut(&mut self, peer: u32) -> Option<&mut Link<S>> {
         self.get_mut(self.route(peer)?).filter(|link| link.with == With::Node(peer))
     }
 
     /// Returns the connection that a new one replaces. Closing it then does not schedule a dial.
-    pub fn detach(&mut self, peer: u32) -> Option<usize> {
+    pub(crate) fn detach(&mut self, peer: u32) -> Option<usize> {
         self.routes[peer as usize].link.take()
     }
 
-    pub fn is_dial_due(&self, peer: u32, now: Duration) -> bool {
+    pub(crate) fn is_dial_due(&self, peer: u32, now: Duration) -> bool {
         self.routes[peer as usize].dial_at.is_some_and(|at| at <= now)
     }
 
-    pub fn next_dial(&self) -> Option<Duration> {
+    pub(crate) fn next_dial(&self) -> Option<Duration> {
         self.routes.iter().filter_map(|route| route.dial_at).min()
     }
 
     /// Moves a scheduled dial forward, because the peer is known to be up.
-    pub fn dial_now(&mut self, peer: u32, now: Duration) {
+    pub(crate) fn dial_now(&mut self, peer: u32, now: Duration) {
         self.routes[peer as usize].dial_at.iter_mut().for_each(|at| *at = now);
     }
 
     /// Sets the longest backoff, because the peer has refused the handshake.
-    pub fn back_off(&mut self, peer: u32) {
+    pub(crate) fn back_off(&mut self, peer: u32) {
         self.routes[peer as usize].backoff = LAST_BACKOFF;
     }
 
@@ -279,14 +279,14 @@ impl<S: Sock> Links<S> {
     }
 
     /// Schedules a dial for each peer that needs one and has neither a connection nor a schedule.
-    pub fn schedule_missing(&mut self, members: &Membership, now: Duration) {
+    pub(crate) fn schedule_missing(&mut self, members: &Membership, now: Duration) {
         for (peer, route) in (0..).zip(&mut self.routes).filter(|(_, route)| route.link.is_none()) {
             route.dial_at = route.dial_at.or(members.dials(peer).then_some(now));
         }
     }
 
     /// Whether it is time to dial the higher-numbered nodes. If so, schedules the next time.
-    pub fn take_probe(&mut self, now: Duration) -> bool {
+    pub(crate) fn take_probe(&mut self, now: Duration) -> bool {
         let due = now >= self.probe_at;
         if due {
             self.probe_at = now + SILENT;
@@ -294,18 +294,18 @@ impl<S: Sock> Links<S> {
         due
     }
 
-    pub fn mark_readable(&mut self, number: usize) {
+    pub(crate) fn mark_readable(&mut self, number: usize) {
         if let Some(link) = self.get_mut(number).filter(|link| !link.readable) {
             link.readable = true;
             self.readable.push(number);
         }
     }
 
-    pub fn any_readable(&self) -> bool {
+    pub(crate) fn any_readable(&self) -> bool {
         !self.readable.is_empty()
     }
 
-    pub fn readable_len(&self) -> usize {
+    pub(crate) fn readable_len(&self) -> usize {
         self.readable.len()
     }
 
@@ -315,7 +315,7 @@ impl<S: Sock> Links<S> {
     }
 
     /// Takes the read queue. Each connection returns through [`Links::skipped`] or [`Links::was_read`], or is released.
-    pub fn begin_reading(&mut self) -> Vec<usize> {
+    pub(crate) fn begin_reading(&mut self) -> Vec<usize> {
         std::mem::take(&mut self.readable)
     }
 
@@ -326,7 +326,7 @@ impl<S: Sock> Links<S> {
     }
 
     /// Puts back a connection that was read, and queues it again if it may have `more` input.
-    pub fn was_read(&mut self, mut link: Box<Link<S>>, more: bool) {
+    pub(crate) fn was_read(&mut self, mut link: Box<Link<S>>, more: bool) {
         link.readable = more;
         if more {
             self.readable.push(link.number);
@@ -336,7 +336,7 @@ impl<S: Sock> Links<S> {
 
     /// Orders the next round's queue, and reuses the memory of the old `queue`. The connection `last`, which has had
     /// its turn, moves to the back, and `first` to the front.
-    pub fn end_reading(&mut self, queue: Vec<usize>, first: Option<usize>, last: Option<usize>) {
+    pub(crate) fn end_reading(&mut self, queue: Vec<usize>, first: Option<usize>, last: Option<usize>) {
         if let Some(at) = last.and_then(|last| self.readable.iter().position(|&number| number == last)) {
             self.readable[at..].rotate_left(1);
         }

@@ -118,7 +118,7 @@ impl Membership {
     }
 
     /// Whether `node` is another node of this node's shard.
-    pub fn is_peer(&self, node: u32) -> bool {
+    pub(crate) fn is_peer(&self, node: u32) -> bool {
         node != self.me && self.slots.get(node as usize).is_some_and(|slot| *slot != Slot::Foreign)
     }
 
@@ -128,16 +128,16 @@ impl Membership {
         self.is_peer(peer) && !self.directory.is_absent(peer) && (peer < self.me || has_moved())
     }
 
-    pub fn has_met_all(&self) -> bool {
+    pub(crate) fn has_met_all(&self) -> bool {
         self.met_all
     }
 
-    pub fn is_informed(&self) -> bool {
+    pub(crate) fn is_informed(&self) -> bool {
         self.informed_at.is_some()
     }
 
     /// Whether messages to the peer may be dropped, because its member slot is certainly empty.
-    pub fn may_drop_for(&self, peer: u32, now: Duration) -> bool {
+    pub(crate) fn may_drop_for(&self, peer: u32, now: Duration) -> bool {
         self.is_absent(peer) && self.informed_at.is_some_and(|at| now.saturating_sub(at) >= PROGRESS_TIMEOUT)
     }
 
@@ -154,17 +154,17 @@ impl Membership {
 
     /// Whether this node may have the wrong durability settings, so that its responses might not be durable.
     #[inline]
-    pub fn may_be_misconfigured(&self) -> bool {
+    pub(crate) fn may_be_misconfigured(&self) -> bool {
         self.disagrees && self.informed_at.is_none()
     }
 
     /// Whether this process must not act as the node any more.
     #[inline]
-    pub fn is_retired(&self) -> bool {
+    pub(crate) fn is_retired(&self) -> bool {
         self.leaving || self.misplaced
     }
 
-    pub fn is_misplaced(&self) -> bool {
+    pub(crate) fn is_misplaced(&self) -> bool {
         self.misplaced
     }
 
@@ -173,7 +173,7 @@ impl Membership {
         self.leaving
     }
 
-    pub fn begin_leaving(&mut self) {
+    pub(crate) fn begin_leaving(&mut self) {
         self.leaving = true;
     }
 
@@ -192,7 +192,7 @@ impl Membership {
     }
 
     /// Queues the removal of a speculating node, whose WAL has these `ends`.
-    pub fn vacate(&mut self, node: u32, ends: Vec<(u64, u64)>, clock_ms: u64) {
+    pub(crate) fn vacate(&mut self, node: u32, ends: Vec<(u64, u64)>, clock_ms: u64) {
         let incarnation = ends.last().map_or(0, |(last, _)| *last);
         let mut directory = self.next_directory();
         directory.leave(node, incarnation, ends, clock_ms);
@@ -200,18 +200,18 @@ impl Membership {
     }
 
     #[inline]
-    pub fn has_news(&self) -> bool {
+    pub(crate) fn has_news(&self) -> bool {
         !self.news.is_empty()
     }
 
     /// Whether a queued change concerns the peer.
     #[inline]
-    pub fn has_news_of(&self, peer: u32) -> bool {
+    pub(crate) fn has_news_of(&self, peer: u32) -> bool {
         self.has_news() && self.news.entry(peer) > self.directory.entry(peer)
     }
 
     /// Adopts the queued changes, and returns the nodes that they concern.
-    pub fn adopt_news(&mut self) -> Vec<u32> {
+    pub(crate) fn adopt_news(&mut self) -> Vec<u32> {
         let changed = self.directory.merge(&std::mem::take(&mut self.news));
         for &node in &changed {
             if self.is_peer(node) {

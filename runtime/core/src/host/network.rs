@@ -23,12 +23,12 @@ impl<S: Sock> Network<S> {
     }
 
     /// When something last arrived from a peer.
-    pub fn heard_at(&self, peer: u32) -> Duration {
+    pub(crate) fn heard_at(&self, peer: u32) -> Duration {
         self.links.connection(peer).map_or(self.peers[peer].heard_at, |link| link.conn.last_heard)
     }
 
     /// Whether every open connection has taken all released output.
-    pub fn is_flushed(&self) -> bool {
+    pub(crate) fn is_flushed(&self) -> bool {
         let unwritten = |peer| self.links.route(peer).is_some() && self.peers[peer].stream.unwritten() > 0;
         !self.peers.numbers().any(unwritten)
             && self.clients.iter().all(|client| client.link.is_none() || client.stream.unwritten() == 0)

@@ -23,11 +23,11 @@ pub(super) struct Peer {
     /// The [number](crate::link::frame::Header::hello) of that handshake.
     pub handshake: u64,
     /// The last known incarnation. This node may have met it before its own restart.
-    pub last_known: PeerIncarnation,
+    pub(crate) last_known: PeerIncarnation,
     /// Whether the peer was evicted.
     pub fate: Eviction,
     /// When something last arrived over a connection that has since closed, or when the peer took its member slot.
-    pub heard_at: Duration,
+    pub(crate) heard_at: Duration,
     /// The reason for the last refused handshake since the last accepted one.
     pub refusal: Option<String>,
 }
@@ -35,12 +35,12 @@ pub(super) struct Peer {
 impl Peer {
     /// Whether more than `bytes` are queued for the peer and not yet in flight.
     #[inline]
-    pub fn backlog_exceeds(&self, bytes: usize) -> bool {
+    pub(crate) fn backlog_exceeds(&self, bytes: usize) -> bool {
         let queued = self.stream.queued();
         queued > bytes && queued - self.stream.oldest_payload_bytes() > bytes
     }
 
-    pub fn is_evicted(&self) -> bool {
+    pub(crate) fn is_evicted(&self) -> bool {
         self.fate.is_evicted(self.boot)
     }
 }
@@ -76,7 +76,7 @@ impl Peers {
     }
 
     /// The last known incarnation of a peer, unless it may have run at an address that the peer had already left.
-    pub fn last_incarnation(&self, peer: u32, directory: &Directory) -> Option<PeerIncarnation> {
+    pub(crate) fn last_incarnation(&self, peer: u32, directory: &Directory) -> Option<PeerIncarnation> {
         let last_known = self[peer].last_known;
         let counts = last_known.slot_version >= directory.version(peer)
             || last_known.incarnation < directory.since(peer);
@@ -84,7 +84,7 @@ impl Peers {
     }
 
     #[inline]
-    pub fn mark_dirty(&mut self, peer: u32) {
+    pub(crate) fn mark_dirty(&mut self, peer: u32) {
         self.dirty.push(peer);
     }
 
@@ -95,33 +95,33 @@ impl Peers {
     }
 
     #[inline]
-    pub fn each_dirty(&mut self, mut visit: impl FnMut(u32, &mut Stream)) {
+    pub(crate) fn each_dirty(&mut self, mut visit: impl FnMut(u32, &mut Stream)) {
         for &peer in &self.dirty {
             visit(peer, &mut self.peers[peer as usize].stream);
         }
     }
 
-    pub fn sort_dirty(&mut self) {
+    pub(crate) fn sort_dirty(&mut self) {
         self.dirty.sort_unstable();
         self.dirty.dedup();
     }
 
     /// Ends the round's write.
     #[inline]
-    pub fn clear_dirty(&mut self) {
+    pub(crate) fn clear_dirty(&mut self) {
         self.dirty.clear();
     }
 
-    pub fn save_soon(&mut self, now: Duration) {
+    pub(crate) fn save_soon(&mut self, now: Duration) {
         self.save_at = now;
     }
 
-    pub fn is_save_due(&self, now: Duration) -> bool {
+    pub(crate) fn is_save_due(&self, now: Duration) -> bool {
         now >= self.save_at
     }
 
     /// Schedules the next save, and returns the incarnations if they have changed since the last one.
-    pub fn unsaved(
+    pub(crate) fn unsaved(
         &mut self,
         now: Duration,
         resumed_at: Duration,

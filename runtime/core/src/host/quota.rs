@@ -81,7 +81,7 @@ impl Quota {
     /// Whether the round should start no further frame. It would have to split that frame, and each piece would then
     /// cost a write at every later node.
     #[inline]
-    pub fn is_nearly_spent(&self) -> bool {
+    pub(crate) fn is_nearly_spent(&self) -> bool {
         self.is_near_limit(self.taken)
     }
 
@@ -93,13 +93,13 @@ impl Quota {
     /// Ends the round's reading. Returns its number of requests if the round must be timed for [`Quota::adapt`]. Under
     /// light load it need not, which saves reading the clock.
     #[inline]
-    pub fn end_reading(&mut self) -> Option<u64> {
+    pub(crate) fn end_reading(&mut self) -> Option<u64> {
         let taken = std::mem::take(&mut self.taken);
         (self.adapts && taken >= self.limit.min(2)).then_some(taken)
     }
 
     /// Sets the next round's limit.
-    pub fn adapt(&mut self, requests: u64, round: &Round) {
+    pub(crate) fn adapt(&mut self, requests: u64, round: &Round) {
         let (took, inputs) = (round.took.as_nanos() as u64, round.inputs.max(requests));
         if self.limit == 1 {
             self.fixed.record(took.saturating_sub(self.per_input.get().saturating_mul(inputs)));

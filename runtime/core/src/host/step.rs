@@ -14,7 +14,7 @@ const SELF_STEPS: u32 = 16;
 pub(super) struct Steps {
     /// The node's undelivered messages to itself, and their number.
     pub own: Vec<u8>,
-    pub own_count: u64,
+    pub(crate) own_count: u64,
     /// The number of inputs in the node's inbox.
     pub inputs: u64,
     /// The header of the macro-step's frames to receivers that speculate: its cause and its dependencies.
@@ -41,7 +41,7 @@ impl Steps {
 
     /// Whether a macro-step is due even if the inbox is empty.
     #[inline]
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.is_first || !self.own.is_empty()
     }
 }

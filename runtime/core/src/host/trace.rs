@@ -55,7 +55,7 @@ pub(super) struct Tracer {
 
 impl Tracer {
     /// Whether enough time has passed to trace another request of a client.
-    pub fn takes_request(&self, now: Duration) -> bool {
+    pub(crate) fn takes_request(&self, now: Duration) -> bool {
         now >= self.next_request_at
     }
 
@@ -69,22 +69,22 @@ impl Tracer {
     }
 
     #[inline]
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.pending.is_some()
     }
 
     #[inline]
-    pub fn take_pending(&mut self) -> Option<(Cause, Input)> {
+    pub(crate) fn take_pending(&mut self) -> Option<(Cause, Input)> {
         self.pending.take()
     }
 
     /// Asks for this connection to be read first in the next round, or a busy one could starve it.
-    pub fn defer(&mut self, link: usize) {
+    pub(crate) fn defer(&mut self, link: usize) {
         self.deferred = Some(link);
     }
 
     #[inline]
-    pub fn take_deferred(&mut self) -> Option<usize> {
+    pub(crate) fn take_deferred(&mut self) -> Option<usize> {
         self.deferred.take()
     }
 
@@ -107,7 +107,7 @@ impl Tracer {
 
     /// The round's spans. They are reported when the round's outputs are released.
     #[inline]
-    pub fn take_spans(&mut self) -> Vec<Span> {
+    pub(crate) fn take_spans(&mut self) -> Vec<Span> {
         std::mem::take(&mut self.spans)
     }
 }

@@ -52,7 +52,7 @@ impl Eviction {
     }
 
     /// Whether the receiver is evicted and must restart. `known` is the boot id of the incarnation that was met last.
-    pub fn is_evicted(&self, known: Option<u64>) -> bool {
+    pub(crate) fn is_evicted(&self, known: Option<u64>) -> bool {
         self.dropped.is_some() || self.refused.is_some() && self.refused == known
     }
 

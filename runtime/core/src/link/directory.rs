@@ -125,7 +125,7 @@ impl Directory {
 
     /// The entry for a node's own slot in its handshake. A departure must not become known without its ends, so it is
     /// sent only after the handshake.
-    pub fn handshake_entry(&self, slot: u32) -> Directory {
+    pub(crate) fn handshake_entry(&self, slot: u32) -> Directory {
         match self.entries.get(&slot) {
             Some(Entry { address: None, ends, .. }) if !ends.is_empty() => Directory::default(),
             _ => self.change_of(slot),

@@ -163,7 +163,7 @@ pub struct Cause {
 
 impl Cause {
     /// The encoded length in bytes.
-    pub const LEN: usize = 25;
+    pub(crate) const LEN: usize = 25;
     const KIND: u8 = 1;
 
     /// Reads the cause from a complete frame, if it has one.

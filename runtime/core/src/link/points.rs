@@ -54,7 +54,7 @@ impl Points {
     }
 
     /// Whether a dependency on this set implies one on `point`.
-    pub fn cover(&self, point: &Point) -> bool {
+    pub(crate) fn cover(&self, point: &Point) -> bool {
         let same = |other: &&Point| (other.node, other.incarnation) == (point.node, point.incarnation);
         self.0.iter().find(same).is_some_and(|other| other.record >= point.record)
     }
@@ -93,13 +93,13 @@ impl Points {
 }
 
 /// The longest dependency header that a frame may have.
-pub const MAX_DEPENDENCY_HEADER: usize = u16::MAX as usize;
+pub(crate) const MAX_DEPENDENCY_HEADER: usize = u16::MAX as usize;
 /// The tag of the dependency header's part that holds the sender's last record (8 bytes) and its points.
 const KIND: u8 = 2;
 
 /// Appends the sender's dependencies to a dependency header. Its own last record is filled in when the frame is closed
 /// ([`set_record`]).
-pub fn push_head(points: &Points, head: &mut Vec<u8>) {
+pub(crate) fn push_head(points: &Points, head: &mut Vec<u8>) {
     head.push(KIND);
     head.extend_from_slice(&[0; 8]);
     points.encode(head);
@@ -113,7 +113,7 @@ fn place(frame: &[u8]) -> Option<std::ops::Range<usize>> {
 }
 
 /// Sets the record of its sender that a frame depends on, if the frame has such a field.
-pub fn set_record(frame: &mut [u8], record: u64) {
+pub(crate) fn set_record(frame: &mut [u8], record: u64) {
     if let Some(place) = place(frame) {
         frame[place.start..place.start + 8].copy_from_slice(&record.to_le_bytes());
     }
@@ -129,7 +129,7 @@ pub fn of(frame: &[u8]) -> Result<(u64, Points), WireError> {
 
 /// What is known of a node's WAL: its durable position, and where its earlier incarnations ended.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct WalStatus {
+pub(crate) struct WalStatus {
     /// The node's latest known incarnation, or 0 if nothing is known.
     pub incarnation: u64,
     /// The last durable record.
@@ -289,7 +289,7 @@ impl Barrier {
 
 /// Appends to [`WalStatus::ends`] that the incarnations up to `upto` ended at `record`. Equal ends are merged, so a
 /// crash loop without writes does not grow the list.
-pub fn push_end(ends: &mut Vec<(u64, u64)>, upto: u64, record: u64) {
+pub(crate) fn push_end(ends: &mut Vec<(u64, u64)>, upto: u64, record: u64) {
     match ends.last_mut() {
         Some((last, same)) if *same == record => *last = upto.max(*last),
         _ => ends.push((upto, record)),

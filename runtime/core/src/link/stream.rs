@@ -113,7 +113,7 @@ impl Stream {
 
     /// Whether `bytes` more bytes fit in the open frame, or in a new one if none is open, within the limit `most`.
     #[inline]
-    pub fn has_room(&self, bytes: usize, most: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize, most: usize) -> bool {
         self.open_len() + bytes <= most && !self.has_tail()
     }
 
@@ -132,7 +132,7 @@ impl Stream {
 
     /// Sets the tracing context for new frames. Returns how many frames this closed.
     #[inline]
-    pub fn caused_by(&mut self, cause: Option<Cause>, pressed: bool) -> u64 {
+    pub(crate) fn caused_by(&mut self, cause: Option<Cause>, pressed: bool) -> u64 {
         match cause {
             Some(cause) => self.headed(&cause.bytes(), pressed),
             None => self.headed(&[], pressed),
@@ -141,7 +141,7 @@ impl Stream {
 
     /// Sets the dependency header for new frames. Returns how many frames this closed.
     #[inline]
-    pub fn headed(&mut self, head: &[u8], pressed: bool) -> u64 {
+    pub(crate) fn headed(&mut self, head: &[u8], pressed: bool) -> u64 {
         // On some CPUs, a zero-length `memcmp` with a dangling pointer takes a hundred nanoseconds.
         if self.head.is_empty() && head.is_empty() || self.head == head {
             return 0;
@@ -154,7 +154,7 @@ impl Stream {
     }
 
     /// Makes all unreleased frames depend on `record` of this node's WAL, since a round becomes durable atomically.
-    pub fn depends_on(&mut self, record: u64) {
+    pub(crate) fn depends_on(&mut self, record: u64) {
         self.record = record;
         // This loop is usually empty: a round rarely has closed a frame already.
         let first = self.frames.partition_point(|&(_, end)| end <= self.released);
@@ -170,7 +170,7 @@ impl Stream {
 
     /// The payload bytes of the open frame.
     #[inline]
-    pub fn open_len(&self) -> usize {
+    pub(crate) fn open_len(&self) -> usize {
         let head = frame::HEADER + self.head.len();
         self.open.map_or(0, |(start, _)| (self.end() - start) as usize - head)
     }
@@ -213,7 +213,13 @@ impl Stream {
 
     /// Continues a message. Bytes that do not fit in the open frame go into continuation frames.
     #[inline(always)]
-    pub fn continue_message(&mut self, kind: Kind, mut bytes: &[u8], most: usize, pressed: bool) -> u64 {
+    pub(crate) fn continue_message(
+        &mut self,
+        kind: Kind,
+        mut bytes: &[u8],
+        most: usize,
+        pressed: bool,
+    ) -> u64 {
         let mut closed = 0;
         while self.open_len() + bytes.len() > most {
             let part;
@@ -333,7 +339,7 @@ impl Stream {
     }
 
     /// The buffered bytes of the oldest payload in flight. Its length alone does not show that the peer is slow.
-    pub fn oldest_payload_bytes(&self) -> usize {
+    pub(crate) fn oldest_payload_bytes(&self) -> usize {
         let mut end = self.acked;
         for &(_, next) in &self.frames {
             let goes_on = frame::goes_on(&self.buf[self.index(end)..]);
@@ -351,7 +357,7 @@ impl Stream {
     }
 
     /// The last frame that the other side has acknowledged.
-    pub fn acked_seq(&self) -> u64 {
+    pub(crate) fn acked_seq(&self) -> u64 {
         self.acked_seq
     }
 
@@ -420,7 +426,7 @@ impl Stream {
     }
 
     /// Undoes [`Stream::accept`] for the last frame, because it was malformed.
-    pub fn unaccept(&mut self) {
+    pub(crate) fn unaccept(&mut self) {
         self.received -= 1;
     }
 
@@ -433,7 +439,7 @@ impl Stream {
 
     /// The bytes that were processed of the frame just accepted, before it was [paused](Stream::pause).
     #[inline]
-    pub fn take_offset(&mut self) -> usize {
+    pub(crate) fn take_offset(&mut self) -> usize {
         std::mem::take(&mut self.offset)
     }
 
@@ -444,7 +450,7 @@ impl Stream {
 
     /// The number of bytes received but not yet acknowledged.
     #[inline]
-    pub fn unacknowledged_bytes(&self) -> usize {
+    pub(crate) fn unacknowledged_bytes(&self) -> usize {
         if self.last_ack == self.received { 0 } else { self.bytes_since_ack.max(1) }
     }
 
@@ -512,7 +518,7 @@ impl Stream {
 
     /// Drops all unsent and unacknowledged frames. Keeps the receive position, so that both sides agree in the next
     /// handshake.
-    pub fn drop_outgoing(&mut self) {
+    pub(crate) fn drop_outgoing(&mut self) {
         (self.open, self.within) = (None, false);
         let end = self.end();
         self.touched = end;

@@ -68,7 +68,7 @@ impl Version {
     }
 
     /// Checks whether a node of this version may talk to `who`, which has the version `other`.
-    pub fn admits(&self, other: &Version, who: Dialler) -> Result<(), Refusal> {
+    pub(crate) fn admits(&self, other: &Version, who: Dialler) -> Result<(), Refusal> {
         // Responses to tools are self-describing, so `status` can show nodes of any version.
         if self.fingerprint == other.fingerprint || who == Dialler::Tool {
             return Ok(());

@@ -77,7 +77,7 @@ impl Descriptor {
 }
 
 /// Given a request's tag and encoded arguments, returns the time that it sets, in milliseconds since 1970, or 0.
-pub type RequestTime = fn(u16, &[u8]) -> u64;
+pub(crate) type RequestTime = fn(u16, &[u8]) -> u64;
 
 /// A `rename` or `drop` statement.
 #[derive(Clone, Copy, Debug)]

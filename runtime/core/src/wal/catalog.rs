@@ -10,7 +10,8 @@ mod copies;
 mod migrations;
 mod purpose;
 
-pub use convert::{Defaults, RowConversion};
+pub(crate) use convert::Defaults;
+pub use convert::RowConversion;
 pub use migrations::Migrations;
 
 use super::RebuildError;

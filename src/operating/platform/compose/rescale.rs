@@ -4,9 +4,9 @@
 //! The old containers remain until the new ones start, for an undo. Their label has another stamp.
 
 use crate::exit::{Result, usage};
+use crate::operating::conversion::Task;
 use crate::operating::platform::bundle::{STORAGE, STORAGE_TLS};
 use crate::operating::platform::{Site, update};
-use crate::operating::rescale::Task;
 use anabranch::rescale::{Host, Link, Service, SupervisorError};
 use anyhow::anyhow;
 use std::collections::BTreeSet;

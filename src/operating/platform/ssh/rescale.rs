@@ -5,9 +5,9 @@
 use super::remote::Remote;
 use super::{READY_TIMEOUT, restart_gateway, stats, write_for_clients};
 use crate::exit::{Result, describe};
+use crate::operating::conversion::Task;
 use crate::operating::platform::bundle::Bundle;
 use crate::operating::platform::{Instance, Site};
-use crate::operating::rescale::Task;
 use anabranch::rescale::{Host, Link, Service, SupervisorError};
 use anyhow::bail;
 use std::sync::{Arc, Mutex};

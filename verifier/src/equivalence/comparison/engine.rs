@@ -43,7 +43,7 @@ pub(super) struct Variant {
 /// A comparison in progress.
 pub(super) struct Comparison<'a> {
     read: &'a dyn Fn(usize) -> &'a Systems,
-    pub readings: usize,
+    pub(crate) readings: usize,
     pub requests: &'a Requests,
     pub options: &'a Options,
     pub base: &'a Protocol,
@@ -57,8 +57,8 @@ pub(super) struct Comparison<'a> {
     pub states: usize,
     pub order: Order<'a>,
     /// Whether the original has finitely many states although its timers fire freely.
-    pub is_finite: bool,
-    pub effects: Effects,
+    pub(crate) is_finite: bool,
+    pub(crate) effects: Effects,
     /// Timers after which rules have forgotten a request.
     forgetting: Vec<String>,
     /// The selected worlds. `others` holds the rest of this stage's worlds. All of them cache computed ticks.
@@ -72,11 +72,11 @@ pub(super) struct Comparison<'a> {
     pub until: usize,
     pub scratch: Scratch,
     /// The sequences that have grown so far.
-    pub grown: Lists,
+    pub(crate) grown: Lists,
     /// Whether concurrent clients or effects were too large to explore, so that timed runs must compare them.
-    pub needs_races: bool,
+    pub(crate) needs_races: bool,
     /// The cost of a request in both protocols together, once it is known.
-    pub request_cost: usize,
+    pub(crate) request_cost: usize,
 }
 
 impl<'a> Comparison<'a> {
@@ -237,12 +237,12 @@ impl<'a> Comparison<'a> {
         (self.read)(0).late.is_some()
     }
 
-    pub fn is_partitioned(&self) -> bool {
+    pub(crate) fn is_partitioned(&self) -> bool {
         self.derived.roles.iter().any(|role| role.partitioned)
     }
 
     /// Switches the partition that the next script's first request goes to.
-    pub fn alternate_partitions(&mut self) {
+    pub(crate) fn alternate_partitions(&mut self) {
         self.worlds.mirror(self.is_partitioned() && !self.worlds.base.system.mirrored);
     }
 
@@ -287,7 +287,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// A scope with only the timers that responses need. Any node may crash.
-    pub fn plain_scope(&self, clients: &[Vec<Call>], crashes: u32, pause: u64) -> Scope {
+    pub(crate) fn plain_scope(&self, clients: &[Vec<Call>], crashes: u32, pause: u64) -> Scope {
         let timers = self.options.timers.unwrap_or(0);
         let template = Template { clients: clients.len(), crashes, timers, ..Template::alone(0) };
         Scope {
@@ -311,7 +311,7 @@ impl<'a> Comparison<'a> {
 
     /// Like `search`, for a client that waits for all messages before each request. Without that wait, the original too
     /// may give a response that lacks a change still in flight.
-    pub fn search_quiescent(&mut self, scope: &Scope) -> Result<bool, SetupError> {
+    pub(crate) fn search_quiescent(&mut self, scope: &Scope) -> Result<bool, SetupError> {
         let fits = self.search(&Scope { quiescent_crashes: true, settled: true, ..scope.clone() })?;
         if self.checked.different.is_some() {
             self.checked.evidence = Evidence::AtRest;
@@ -416,7 +416,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares timed runs of concurrent clients.
-    pub fn race(&mut self, clients: &[Vec<Call>], warm: bool) -> Result<(), SetupError> {
+    pub(crate) fn race(&mut self, clients: &[Vec<Call>], warm: bool) -> Result<(), SetupError> {
         let left = self.until.saturating_sub(self.checked.cost);
         let mut outcome =
             statistical::concurrent(&mut self.worlds, clients, &self.effects, warm, left, &mut self.rng)?;
@@ -472,7 +472,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Compares the effects of random runs with all effects of the original. Returns false if the original is too large.
-    pub fn compare_effects(&mut self, scope: &Scope) -> Result<bool, SetupError> {
+    pub(crate) fn compare_effects(&mut self, scope: &Scope) -> Result<bool, SetupError> {
         let budget = (self.options.budget / 10).max(5000);
         self.worlds.again(scope)?;
         self.checked.cost += FIXED;

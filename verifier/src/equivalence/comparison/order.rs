@@ -49,12 +49,12 @@ impl<'w> Order<'w> {
     }
 
     /// The fault profiles that apply to a template.
-    pub fn fault_profiles(&self, template: &Template) -> &[FaultProfile] {
+    pub(crate) fn fault_profiles(&self, template: &Template) -> &[FaultProfile] {
         &self.fault_profiles[usize::from(template.crashes > 0)]
     }
 
     /// A turn for an extra template outside the order, under the first profile without a crash.
-    pub fn besides(&self, number: usize, template: Template) -> Turn {
+    pub(crate) fn besides(&self, number: usize, template: Template) -> Turn {
         let (profile, rng) = (self.fault_profiles[0][0].clone(), Rng::part(self.options.seed, number as u64));
         Turn { number, template, profile, rng, step: 0 }
     }

@@ -43,7 +43,7 @@ pub struct Checked {
     /// The largest number of requests that nodes received in a compared history.
     pub(super) taken: usize,
     /// The requirements of the options that no run met.
-    pub unmet_requirements: Vec<String>,
+    pub(crate) unmet_requirements: Vec<String>,
     /// Requests that the new protocol answered in `undecided` runs. These responses were not compared, but they show
     /// that the new protocol does answer the request.
     pub(super) uncompared: BTreeSet<String>,
@@ -58,15 +58,15 @@ pub struct Checked {
     /// By request: how often it was sent, and in how many scripts it got a response.
     pub requests: BTreeMap<String, (usize, usize)>,
     /// Requests that the original answers in a scope in which the new protocol was explored exhaustively.
-    pub answerable: BTreeSet<String>,
+    pub(crate) answerable: BTreeSet<String>,
     /// Requests that got a response other than a refusal.
     pub served: BTreeSet<String>,
     /// Pairs of requests, sorted by name, that two clients never sent in a compared history.
-    pub never_concurrent: BTreeSet<(String, String)>,
+    pub(crate) never_concurrent: BTreeSet<(String, String)>,
     /// Whether some scope had a crash.
     pub crashes: bool,
     /// Whether searches limited timers to a few firings, because the state space is infinite otherwise.
-    pub timers_limited: bool,
+    pub(crate) timers_limited: bool,
     /// Timed runs of one client that were compared.
     pub long_runs: usize,
     /// Random runs, long or short, that were neither matched nor refuted.
@@ -84,7 +84,7 @@ pub struct Checked {
     /// Whether the nodes were compiled. Those do not report all firings.
     pub compiled: bool,
     /// Messages of the new protocol that were never sent.
-    pub unsent_messages: BTreeSet<String>,
+    pub(crate) unsent_messages: BTreeSet<String>,
     /// The new protocol's durable events and calls that occurred in no run whose effects were compared.
     pub events: Vec<String>,
     /// By role of the original: the numbers of instances that were tried.
@@ -94,7 +94,7 @@ pub struct Checked {
     /// The longest time that passed between two requests, in milliseconds.
     pub pause: u64,
     /// Whether no rule that the rewrite added or partitioned ever fired.
-    pub is_rewrite_unused: bool,
+    pub(crate) is_rewrite_unused: bool,
     /// Uninterpreted functions and state machines.
     pub symbols: Vec<String>,
     /// Expressions that would panic in some run, and were given a value instead.
@@ -104,7 +104,7 @@ pub struct Checked {
     /// A request to which the original may give two different responses.
     pub ambiguous_request: Option<String>,
     /// The rules that answer the request in `ambiguous_request`.
-    pub ambiguous_rules: Vec<String>,
+    pub(crate) ambiguous_rules: Vec<String>,
     /// The cost so far.
     pub cost: usize,
     /// Every error that halts a node of the original in some run.
@@ -130,7 +130,7 @@ pub(super) struct ShardCoverage {
     /// Commands that state machines applied without the protocol.
     pub commands: usize,
     /// Requests to which the original itself gives different responses in different runs.
-    pub varying: BTreeSet<String>,
+    pub(crate) varying: BTreeSet<String>,
     /// Kinds of generated requests that have no key.
     pub keyless: BTreeSet<String>,
     /// Requests that name their shard, which the original does not have in that form.

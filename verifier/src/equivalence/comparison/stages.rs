@@ -101,7 +101,7 @@ pub(super) struct Scratch {
     /// Whether a search of the original was too large. `too_large_quiescent` is for a client that waits for all
     /// messages.
     pub too_large: bool,
-    pub too_large_quiescent: bool,
+    pub(crate) too_large_quiescent: bool,
     /// The shapes that were too large for the original, and for the new protocol.
     shapes: [Vec<Shape>; 2],
     /// The items that remain to be tried. They are taken from the end.

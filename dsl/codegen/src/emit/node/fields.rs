@@ -221,7 +221,7 @@ impl Cx<'_> {
     }
 
     /// The deletion patterns of a table: for each, the index used and the columns whose values are given.
-    pub fn deleted(&self, rel: RelIx) -> BTreeSet<(u32, Vec<usize>)> {
+    pub(crate) fn deleted(&self, rel: RelIx) -> BTreeSet<(u32, Vec<usize>)> {
         self.emits(rel)
             .filter_map(|e| match e {
                 Emit::Delete { index, args, .. } => Some((index.0, crate::analysis::plan::given(args))),
@@ -231,7 +231,7 @@ impl Cx<'_> {
     }
 
     /// The field that collects the pending deletions for one pattern of `deleted`.
-    pub fn delete_list(&self, rel: RelIx, index: u32, given: &[usize]) -> proc_macro2::Ident {
+    pub(crate) fn delete_list(&self, rel: RelIx, index: u32, given: &[usize]) -> proc_macro2::Ident {
         let columns = &self.rel(rel).indexes[index as usize].columns;
         let more: String = given.iter().filter(|c| !columns.contains(c)).map(|c| format!("_{c}")).collect();
         format_ident!("__d{}_{index}{more}", rel.0)

@@ -107,7 +107,7 @@ impl<'r> Body<'r> {
     }
 
     /// Whether at most one match of the body has any given values of the variables `known`.
-    pub fn determined_by(&self, known: impl IntoIterator<Item = Slot>) -> bool {
+    pub(crate) fn determined_by(&self, known: impl IntoIterator<Item = Slot>) -> bool {
         let known = known.into_iter().filter_map(|s| self.terms.get(&s).copied());
         self.constraints.single(
             &self.constraints.fixed(|rel| &self.relations[rel.index()].dependencies, known.chain([NOW])),
@@ -203,7 +203,7 @@ fn range(e: &PExpr) -> bool {
 }
 
 /// The variables that can be recovered from an expression's value. An id from `unique()` determines its binding.
-pub fn recoverable_slots(e: &PExpr) -> Vec<Slot> {
+pub(crate) fn recoverable_slots(e: &PExpr) -> Vec<Slot> {
     match e {
         PExpr::Var(s) => vec![*s],
         PExpr::Found(..) | PExpr::Missing(_) | PExpr::Sound(_) => vec![],

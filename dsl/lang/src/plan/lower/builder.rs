@@ -28,7 +28,7 @@ pub struct Builder<'a> {
     /// Standing rules: the rule, its table, its hidden view.
     pub standing: Vec<(ir::RuleId, RelIx, RelIx)>,
     /// Hidden projections by relation and kept columns.
-    pub projections: BTreeMap<(RelIx, Vec<usize>), RelIx>,
+    pub(crate) projections: BTreeMap<(RelIx, Vec<usize>), RelIx>,
     /// The hidden views of `new (body)`, which the rules of a block share.
     pub joins: Vec<(Join, RelIx)>,
     /// Hidden events for prefixes of `on` blocks.
@@ -163,7 +163,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Adds a hidden counted view.
-    pub fn hidden_view(&mut self, name: String, columns: Vec<Column>) -> RelIx {
+    pub(crate) fn hidden_view(&mut self, name: String, columns: Vec<Column>) -> RelIx {
         self.relation(name, columns, Class::View { kind: ViewKind::Counted, storage: ViewStorage::Counts })
     }
 
@@ -228,7 +228,7 @@ fn groups_by_key(protocol: &ir::Indexed<'_>, id: ir::RelId, relation: &ir::Relat
 }
 
 /// The index on the sorted `columns`, created if needed. If they contain the key, returns the key's index.
-pub fn index_of(relation: &mut Relation, mut columns: Vec<usize>) -> IndexIx {
+pub(crate) fn index_of(relation: &mut Relation, mut columns: Vec<usize>) -> IndexIx {
     if let Some(k) = relation.key
         && (0..k).all(|c| columns.contains(&c))
     {
@@ -244,7 +244,7 @@ pub fn index_of(relation: &mut Relation, mut columns: Vec<usize>) -> IndexIx {
 }
 
 /// Decides which index holds the rows.
-pub fn primaries(relations: &mut [Relation]) {
+pub(crate) fn primaries(relations: &mut [Relation]) {
     for relation in relations {
         let stored = matches!(relation.class, Class::Table | Class::Var(_));
         let keyed = relation.key.filter(|_| stored || !relation.indexes.is_empty());

@@ -10,7 +10,7 @@ use crate::ir;
 use std::collections::BTreeMap;
 
 /// Fuses the pipelines of a step where possible. `blocks` gives the block of each pipeline.
-pub fn fuse(pipelines: Vec<Pipeline>, blocks: &[Option<ir::GroupId>]) -> Vec<Pipeline> {
+pub(crate) fn fuse(pipelines: Vec<Pipeline>, blocks: &[Option<ir::GroupId>]) -> Vec<Pipeline> {
     let mut out: Vec<Pipeline> = vec![];
     let mut first: BTreeMap<ir::GroupId, usize> = BTreeMap::new();
     for (pipeline, block) in pipelines.into_iter().zip(blocks) {
@@ -107,7 +107,7 @@ fn same_columns(a: (&Pipeline, &[Col]), b: (&Pipeline, &[Col])) -> Option<Vec<Co
 }
 
 /// The slots that are bound on the path to a head, once for each binding.
-pub fn bound_before_head(p: &Pipeline, tail: &Tail) -> Vec<Slot> {
+pub(crate) fn bound_before_head(p: &Pipeline, tail: &Tail) -> Vec<Slot> {
     let mut slots = bound_by(&p.start, &p.ops);
     slots.extend(bound_by(&Start::Unit, &tail.ops));
     slots

@@ -25,7 +25,7 @@ pub struct Prefix {
 
 impl Builder<'_> {
     /// The view of some columns of a relation.
-    pub fn projection(&mut self, rel: RelIx, kept: &[usize]) -> RelIx {
+    pub(crate) fn projection(&mut self, rel: RelIx, kept: &[usize]) -> RelIx {
         if let Some(known) = self.projections.get(&(rel, kept.to_vec())) {
             return *known;
         }
@@ -62,7 +62,7 @@ impl Builder<'_> {
     }
 
     /// Appends `new (body)` to a scope.
-    pub fn new_join(&mut self, scope: &mut Scope, body: &[ir::Literal]) {
+    pub(crate) fn new_join(&mut self, scope: &mut Scope, body: &[ir::Literal]) {
         let mut inner = Scope::typed(true, &scope.types);
         let mut again = vec![];
         for literal in body {

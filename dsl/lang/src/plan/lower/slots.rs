@@ -65,7 +65,7 @@ impl Emit {
     }
 
     /// All expressions in it.
-    pub fn exprs_mut(&mut self) -> Vec<&mut PExpr> {
+    pub(crate) fn exprs_mut(&mut self) -> Vec<&mut PExpr> {
         match self {
             Emit::Row { args, .. } | Emit::Next { args, .. } => args.iter_mut().collect(),
             Emit::Contribute { args, .. } => args.iter_mut().flatten().collect(),
@@ -97,7 +97,7 @@ impl Emit {
 
 impl PExpr {
     /// Visits all slots, to renumber them.
-    pub fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
+    pub(crate) fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
         match self {
             PExpr::Var(s) => f(s),
             PExpr::Found(_, slots) => slots.iter_mut().for_each(f),
@@ -126,7 +126,7 @@ impl PExpr {
 
 impl Col {
     /// Visits all slots, to renumber them.
-    pub fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
+    pub(crate) fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
         match self {
             Col::Skip => {}
             Col::Bind(s) | Col::Same(s) => f(s),
@@ -138,7 +138,7 @@ impl Col {
 
 impl Op {
     /// Visits all slots, to renumber them.
-    pub fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
+    pub(crate) fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
         match self {
             Op::Probe(a) | Op::Absent(a) => a.cols.iter_mut().for_each(|c| c.each_slot_mut(f)),
             Op::If(e) => e.each_slot_mut(f),
@@ -152,7 +152,7 @@ impl Op {
 
 impl Emit {
     /// Visits all slots, to renumber them.
-    pub fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
+    pub(crate) fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
         self.exprs_mut().into_iter().for_each(|e| e.each_slot_mut(f));
         if let Emit::Contribute { group, binding, .. } = self {
             group.iter_mut().chain(binding).for_each(f);

@@ -199,7 +199,7 @@ impl Builder<'_> {
     }
 
     /// Translates an expression whose expected type is `ty`: see [`owned_text`].
-    pub fn expr_for(&mut self, scope: &mut Scope, e: &ir::Expr, ty: Option<ir::Tokens>) -> PExpr {
+    pub(crate) fn expr_for(&mut self, scope: &mut Scope, e: &ir::Expr, ty: Option<ir::Tokens>) -> PExpr {
         match ty.and_then(|ty| owned_text(self.protocol, e, &ty)) {
             Some(owned) => self.expr(scope, &owned),
             None => self.expr(scope, e),

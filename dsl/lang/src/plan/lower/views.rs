@@ -9,7 +9,7 @@ use super::order::{From, Purpose, pipeline};
 use crate::components::components;
 
 /// The result of lowering the rules over state.
-pub struct Views {
+pub(crate) struct Views {
     /// Order of release.
     pub units: Vec<Unit>,
     /// Recursive units.

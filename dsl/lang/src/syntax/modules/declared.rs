@@ -140,7 +140,7 @@ pub(super) struct Column {
 
 impl Module {
     /// How many tokens a declaration has.
-    pub const TOKENS: usize = 4;
+    pub(crate) const TOKENS: usize = 4;
 
     /// The declaration at the beginning of some tokens, if there is one.
     pub fn read(tokens: &[TokenTree], errors: &mut Vec<Diagnostic>) -> Option<Module> {
@@ -236,7 +236,7 @@ impl Module {
     }
 
     /// A copy of the module with the arguments in place of its [`Kind::Keywords`] parameters; `None` if it has none.
-    pub fn with_keywords(&self, given: &[Option<Raw>]) -> Option<Module> {
+    pub(crate) fn with_keywords(&self, given: &[Option<Raw>]) -> Option<Module> {
         let mut body: Option<Vec<TokenTree>> = None;
         for (param, given) in self.params.iter().zip(given).filter(|(param, _)| param.kind == Kind::Keywords)
         {

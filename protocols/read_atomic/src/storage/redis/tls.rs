@@ -51,7 +51,7 @@ impl Tls {
         Ok(Tls { connector: TlsConnector::from(Arc::new(options.client()?)), host })
     }
 
-    pub async fn handshake(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn handshake(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         self.connector.connect(self.host.clone(), stream).await.map_err(|error| {
             let help =
                 format!("check that the port is Redis's `tls-port`, and the URL's parameters: {PARAMETERS}");

@@ -164,7 +164,7 @@ impl Account {
     }
 
     /// Marks the credentials for reloading. Credentials in a file have no expiry time, and other programs rotate them.
-    pub fn reject(&self) {
+    pub(crate) fn reject(&self) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).rejected = true;
     }
 }

@@ -31,7 +31,7 @@ impl SharedFiles {
     }
 
     /// The `endpoint_url` that is indented below `s3 =` in the section `[services NAME]`.
-    pub fn s3_endpoint(&self, services: &str) -> Option<String> {
+    pub(crate) fn s3_endpoint(&self, services: &str) -> Option<String> {
         let setting = |line: &'_ str| {
             line.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()))
         };

@@ -22,9 +22,9 @@ pub(super) struct Window {
     /// clock.
     pub lags: bool,
     /// The moving average of the response time.
-    pub usual_ns: u64,
+    pub(crate) usual_ns: u64,
     /// When the last response arrived.
-    pub answered_at: Duration,
+    pub(crate) answered_at: Duration,
     pub alarms: Alarms,
     /// By role: the instance that last seemed to be the leader.
     pub preferred: Vec<u32>,
@@ -37,7 +37,7 @@ impl Window {
         Window { session, pending, first: 1, lags: false, usual_ns: 0, answered_at, alarms, preferred, turn }
     }
 
-    pub fn next_number(&self) -> u64 {
+    pub(crate) fn next_number(&self) -> u64 {
         self.first + self.pending.len() as u64
     }
 

@@ -67,7 +67,7 @@ pub(in crate::host) struct Fencing {
     /// Peers that believe this node was fenced before `kept`, each with the boot id of the process that said so.
     misled: BTreeMap<u32, Option<u64>>,
     /// The record after which this node was fenced.
-    pub ends_at: Option<u64>,
+    pub(crate) ends_at: Option<u64>,
     /// Others may consider this node fenced, but it has nothing to discard. It must tell the coordinator where its
     /// earlier incarnations ended.
     explains: bool,
@@ -123,7 +123,7 @@ impl Fencing {
     }
 
     /// Whether this node has fenced `node`, and `node` has not returned since.
-    pub fn has_cut_off(&self, node: u32) -> bool {
+    pub(crate) fn has_cut_off(&self, node: u32) -> bool {
         self.cuts.contains_key(&node) && !self.pending.contains(&node) && !self.recalled.contains(&node)
     }
 
@@ -134,7 +134,7 @@ impl Fencing {
 
     /// Notes that an incarnation of `node` has ended. The next one is not fenced before it reports, because its WAL
     /// position is unknown.
-    pub fn has_ended(&mut self, node: u32) {
+    pub(crate) fn has_ended(&mut self, node: u32) {
         self.heard.remove(&node);
     }
 
@@ -180,7 +180,7 @@ impl Fencing {
     }
 
     /// Restores the incarnation ends of `node` from this node's WAL. The last of them may be a cut.
-    pub fn recall(&mut self, node: u32, ends: WalStatus) {
+    pub(crate) fn recall(&mut self, node: u32, ends: WalStatus) {
         if self.decides {
             self.cuts.insert(node, ends);
             self.recalled.insert(node);
@@ -195,7 +195,7 @@ impl Speculation {
     }
 
     /// Whether this node's coordinator was ever replaced.
-    pub fn had_other_coordinator(&self) -> bool {
+    pub(crate) fn had_other_coordinator(&self) -> bool {
         let ends = self.fencing.other().map_or(&[][..], |coordinator| &self.known[coordinator as usize].ends);
         ends.iter().any(|(_, record)| *record == ALL_RECORDS)
     }
@@ -287,7 +287,12 @@ impl Speculation {
 
     /// On the coordinator: fences the peers that have been silent for too long, or whose disks hang. A decision takes
     /// effect once it is durable. On another node: asks to be fenced if its disk has made no progress for as long.
-    pub fn fence_silent<S: Sock>(&mut self, members: &Membership, clock: &Clock, net: &mut Network<S>) {
+    pub(crate) fn fence_silent<S: Sock>(
+        &mut self,
+        members: &Membership,
+        clock: &Clock,
+        net: &mut Network<S>,
+    ) {
         let (now, timeout) = (clock.now(), self.fencing.after);
         let has_expired = |since: Duration| now.saturating_sub(since.max(clock.resumed_at())) >= timeout;
         if let Some(coordinator) = self.fencing.other() {
@@ -314,7 +319,7 @@ impl Speculation {
     }
 
     /// Applies the fencing decisions that have become durable, and returns their number.
-    pub fn apply_cuts(&mut self, durable: u64, now: Duration) -> u64 {
+    pub(crate) fn apply_cuts(&mut self, durable: u64, now: Duration) -> u64 {
         let mut count = 0;
         while self.ends.are_durable(durable) && !self.fencing.pending.is_empty() {
             let fencing = &mut self.fencing;

@@ -30,7 +30,7 @@ const TRIAL: Duration = LAST_BACKOFF.saturating_mul(2);
 #[derive(Default)]
 pub(in crate::host) struct Ends {
     /// Some peers that could refuse this node's data directory have not met it yet.
-    pub on_trial: bool,
+    pub(crate) on_trial: bool,
     /// The nodes with a new end. That includes this node when its trial ends, or the fencing coordinator first
     /// acknowledges it.
     pub(super) unannounced: BTreeSet<u32>,
@@ -58,7 +58,7 @@ impl Speculation {
 
     /// Whether this node was replaced, and may not have announced that yet. Until then it drops messages that depend on
     /// its lost WAL, as if it were down, so no client may find it alive.
-    pub fn hides_a_loss(&self) -> bool {
+    pub(crate) fn hides_a_loss(&self) -> bool {
         let own = &self.known[self.me as usize];
         self.is_unheard() && own.ends.iter().any(|&(upto, _)| own.is_replaced(upto))
     }
@@ -123,7 +123,7 @@ impl Speculation {
     }
 
     /// Queues this node's WAL position, and all known ends, on a peer's connection.
-    pub fn send_positions<S: Sock>(&self, link: &mut Link<S>, durable: u64) {
+    pub(crate) fn send_positions<S: Sock>(&self, link: &mut Link<S>, durable: u64) {
         let With::Node(peer) = link.with() else { return };
         if !self.with(peer) {
             return;
@@ -141,7 +141,7 @@ impl Speculation {
     }
 
     /// Handles a peer's statement about a WAL, which is usually its own.
-    pub fn on_position(
+    pub(crate) fn on_position(
         &mut self,
         from: u32,
         payload: &[u8],
@@ -176,7 +176,7 @@ impl Speculation {
     }
 
     /// Requires every later data directory of `node` to hold the records that it has reported as durable.
-    pub fn remember_position(&self, node: u32, peers: &mut Peers) {
+    pub(crate) fn remember_position(&self, node: u32, peers: &mut Peers) {
         let (known, last_known) = (&self.known[node as usize], &mut peers[node].last_known);
         if known.incarnation == last_known.incarnation {
             last_known.durable.record = last_known.durable.record.max(known.durable);
@@ -184,7 +184,7 @@ impl Speculation {
     }
 
     /// Ends this node's trial if that is due, and sends new ends to all speculating peers.
-    pub fn announce_ends<S: Sock>(
+    pub(crate) fn announce_ends<S: Sock>(
         &mut self,
         durable: u64,
         members: &Membership,

@@ -18,7 +18,7 @@ pub(in crate::host) struct State {
     pub node: Box<dyn Node>,
     /// Messages to itself that the node has not yet processed. `own_count` is their number.
     pub own: Vec<u8>,
-    pub own_count: u64,
+    pub(crate) own_count: u64,
     /// The last WAL record. `round` is the round that wrote it, or a later round that wrote no record.
     pub record: u64,
     pub round: u64,
@@ -66,7 +66,7 @@ pub(in crate::host) enum Taken {
 
 pub(in crate::host) struct Journal {
     /// The inputs of rolled-back macro-steps, each with its dependencies.
-    pub retaken: VecDeque<Vec<(Taken, Points)>>,
+    pub(crate) retaken: VecDeque<Vec<(Taken, Points)>>,
     me: u32,
     nodes: usize,
     base: State,
@@ -216,13 +216,13 @@ impl Journal {
     }
 
     /// The number of entries up to the end of the last round.
-    pub fn last_round(&self) -> usize {
+    pub(crate) fn last_round(&self) -> usize {
         let ended = |entry: &Entry| matches!(entry, Entry::Round { .. });
         self.entries.iter().rposition(ended).map_or(0, |last| last + 1)
     }
 
     /// The number of entries before the first round with an input that depends on a lost record.
-    pub fn first_lost(&self, lost: impl Fn(&Point) -> bool) -> Option<usize> {
+    pub(crate) fn first_lost(&self, lost: impl Fn(&Point) -> bool) -> Option<usize> {
         let mut round = 0;
         for (at, entry) in self.entries.iter().enumerate() {
             match entry {

@@ -205,7 +205,7 @@ impl Speculation {
         self.broken.is_some()
     }
 
-    pub fn settle_at(&self) -> Option<Duration> {
+    pub(crate) fn settle_at(&self) -> Option<Duration> {
         self.settle_at.into_iter().chain(self.gather.deadline()).min()
     }
 
@@ -214,23 +214,23 @@ impl Speculation {
     }
 
     /// Whether a round needs a record even if it has changed nothing.
-    pub fn needs_record(&self) -> bool {
+    pub(crate) fn needs_record(&self) -> bool {
         self.assures || self.ends.writes
     }
 
     /// Whether the journal is worth compacting.
-    pub fn has_grown(&self, now: Duration) -> bool {
+    pub(crate) fn has_grown(&self, now: Duration) -> bool {
         self.journal.len() > SHORT_JOURNAL && (now >= self.copy_at || self.journal.next().is_some())
     }
 
     /// Whether WALs show an incarnation of the peer that is later than both this one and the one after a cut of it.
-    pub fn knows_later(&self, peer: u32, incarnation: u64) -> bool {
+    pub(crate) fn knows_later(&self, peer: u32, incarnation: u64) -> bool {
         incarnation.saturating_add(1) < self.known[peer as usize].incarnation
     }
 
     /// Periodically asks for a record that says that the state is certain, or how far the fencing coordinator has
     /// acknowledged it.
-    pub fn note_progress(&mut self, changed: u64) {
+    pub(crate) fn note_progress(&mut self, changed: u64) {
         self.assures = self.unsure && self.on.is_empty();
         self.note_kept(changed);
     }
@@ -323,22 +323,22 @@ impl Speculation {
     }
 
     /// Whether the state's dependencies would no longer fit into a frame if these were added.
-    pub fn has_no_room_for(&self, on: &Points) -> bool {
+    pub(crate) fn has_no_room_for(&self, on: &Points) -> bool {
         !on.is_empty() && self.on.len() + on.len() > MOST_POINTS
     }
 
-    pub fn took_messages(&mut self, messages: &[u8], on: Points) {
+    pub(crate) fn took_messages(&mut self, messages: &[u8], on: Points) {
         self.on.unite(&on);
         self.journal.messages(messages, on);
     }
 
-    pub fn took_request(&mut self, tag: u16, req: Req, args: &[u8], on: &Points) {
+    pub(crate) fn took_request(&mut self, tag: u16, req: Req, args: &[u8], on: &Points) {
         self.on.unite(on);
         self.journal.request(tag, req, args, on);
     }
 
     /// The dependencies of a call's result, or `None` if the call was rolled back.
-    pub fn call_returned(&mut self, call: u64) -> Option<Points> {
+    pub(crate) fn call_returned(&mut self, call: u64) -> Option<Points> {
         let early = self.early.remove(&call).filter(|_| !self.breaks(Breach::Answers));
         let Some(early) = early else { return Some(Points::default()) };
         let (_, mut on) = early?;
@@ -347,7 +347,7 @@ impl Speculation {
     }
 
     /// Appends the dependency header for the frames of the next macro-step.
-    pub fn push_head(&mut self, head: &mut Vec<u8>) {
+    pub(crate) fn push_head(&mut self, head: &mut Vec<u8>) {
         if self.breaks(Breach::Order) {
             let before = std::mem::replace(&mut self.before, self.on.clone());
             return push_head(&before, head);
@@ -398,7 +398,12 @@ impl Speculation {
 
     /// Handles a peer's question about records that it depends on, and returns the statements that are known now. The
     /// peer is notified when more of this WAL is durable.
-    pub fn on_wait(&mut self, peer: u32, payload: &[u8], durable: u64) -> Result<Vec<Vec<u8>>, WireError> {
+    pub(crate) fn on_wait(
+        &mut self,
+        peer: u32,
+        payload: &[u8],
+        durable: u64,
+    ) -> Result<Vec<Vec<u8>>, WireError> {
         let mut input = Reader::new(payload);
         let on = Points::decode(&mut input)?;
         let is_urgent = input.rest() != [NO_HURRY];
@@ -424,7 +429,7 @@ impl Speculation {
     }
 
     /// Sends the durable position to the peers that wait for it.
-    pub fn announce_durable<S: Sock>(&mut self, durable: u64, net: &mut Network<S>) {
+    pub(crate) fn announce_durable<S: Sock>(&mut self, durable: u64, net: &mut Network<S>) {
         for peer in net.peers.numbers() {
             let (waits, sent) = self.waits[peer as usize];
             if waits > sent && durable > sent {
@@ -436,7 +441,7 @@ impl Speculation {
 
     /// Handles a client that announces that it speculates, or asks whether records are certain. Returns the response,
     /// if there is one already.
-    pub fn on_barrier<S: Sock>(
+    pub(crate) fn on_barrier<S: Sock>(
         &mut self,
         slot: usize,
         barrier: Barrier,
@@ -460,7 +465,7 @@ impl Speculation {
     }
 
     /// Responds to the clients' barriers that are decided.
-    pub fn answer_barriers<S: Sock>(&mut self, durable: u64, net: &mut Network<S>) {
+    pub(crate) fn answer_barriers<S: Sock>(&mut self, durable: u64, net: &mut Network<S>) {
         for (slot, barrier, since) in std::mem::take(&mut self.barriers) {
             let verdict = self.verdict_for_client(&barrier.on, durable);
             if verdict == Verdict::Open {
@@ -477,7 +482,7 @@ impl Speculation {
     }
 
     /// Forgets the barriers of the clients in these sorted slots.
-    pub fn forget_clients(&mut self, slots: &[usize]) {
+    pub(crate) fn forget_clients(&mut self, slots: &[usize]) {
         self.barriers.retain(|(slot, ..)| slots.binary_search(slot).is_err());
     }
 
@@ -512,7 +517,7 @@ impl Speculation {
     }
 
     /// Requests the fsyncs for this node's `record` and for the dependencies of its state.
-    pub fn wait_for_state<S: Sock>(&mut self, record: u64, net: &mut Network<S>) {
+    pub(crate) fn wait_for_state<S: Sock>(&mut self, record: u64, net: &mut Network<S>) {
         let on = std::mem::take(&mut self.on);
         self.wait_for(record, &on, net);
         self.on = on;

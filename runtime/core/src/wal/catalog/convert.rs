@@ -7,7 +7,7 @@ use crate::wal::RebuildError;
 use crate::wire::{Reader, WireError};
 
 /// Given a relation, a column and its type, returns the encoded value for rows that were written without that column.
-pub type Defaults<'a> = dyn Fn(&str, &str, &Schema) -> Option<Vec<u8>> + 'a;
+pub(crate) type Defaults<'a> = dyn Fn(&str, &str, &Schema) -> Option<Vec<u8>> + 'a;
 
 /// Turns the stored rows of one relation into WAL entries of another catalog.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Catalog {
     }
 
     /// The names of a relation's columns.
-    pub fn column_names(&self, relation: &str) -> Vec<&str> {
+    pub(crate) fn column_names(&self, relation: &str) -> Vec<&str> {
         self.find(relation).iter().flat_map(|found| &found.columns).map(|(name, _)| &**name).collect()
     }
 

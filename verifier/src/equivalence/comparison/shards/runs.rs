@@ -36,7 +36,7 @@ impl Script {
     }
 
     /// With `turns`, the three concurrent requests are sent in these turns instead. `None` if there are too few requests.
-    pub fn race(asks: &[Ask], turns: Option<[usize; 3]>) -> Option<Script> {
+    pub(crate) fn race(asks: &[Ask], turns: Option<[usize; 3]>) -> Option<Script> {
         let (before, rest) = asks.get(..RACE)?.split_at(3);
         let (concurrent, after) = rest.split_at(3);
         let turn = |n: usize| START_US + (before.len() + n) as u64 * TURN_US;
@@ -74,7 +74,7 @@ pub(super) struct Run {
 
 impl Run {
     /// Whether every request of a race was answered in its turn.
-    pub fn is_on_schedule(&self) -> bool {
+    pub(crate) fn is_on_schedule(&self) -> bool {
         self.calls.len() == RACE
             && !self.responses.contains(&Response::Missing)
             && self.calls.iter().all(|call| call.ended_us - call.invoked_us <= TURN_US - SETTLE_US)
@@ -132,7 +132,7 @@ impl Pair {
     }
 
     /// The violations that ended runs early, for each protocol.
-    pub fn halts(&self) -> [BTreeSet<String>; 2] {
+    pub(crate) fn halts(&self) -> [BTreeSet<String>; 2] {
         self.halts.borrow().clone()
     }
 
@@ -153,7 +153,7 @@ impl Pair {
         self.testers[0].shapes.args(ask.tag, &ask.args)
     }
 
-    pub fn is_per_shard(&self, tag: u16) -> bool {
+    pub(crate) fn is_per_shard(&self, tag: u16) -> bool {
         self.testers[1].protocol.per_shard_requests.contains(&self.request(tag)[1].tag)
     }
 
@@ -173,7 +173,7 @@ impl Pair {
 
     /// Puts `number` into the first integer or string that the request's routing depends on. If there is none, returns
     /// the request unchanged.
-    pub fn with_key(&self, ask: &Ask, number: usize) -> Ask {
+    pub(crate) fn with_key(&self, ask: &Ask, number: usize) -> Ask {
         let values = self.args(ask);
         let changed = |leaf: usize, number: usize| {
             let (mut leaves, mut args) = (0.., Vec::new());
@@ -226,11 +226,11 @@ impl Pair {
         calls.iter().map(|call| ask(call).ok_or_else(|| why(&call.request))).collect()
     }
 
-    pub fn run_original(&self, script: &Script, seed: u64) -> Run {
+    pub(crate) fn run_original(&self, script: &Script, seed: u64) -> Run {
         self.run(0, script, seed)
     }
 
-    pub fn run_sharded(&self, script: &Script, seed: u64) -> Run {
+    pub(crate) fn run_sharded(&self, script: &Script, seed: u64) -> Run {
         self.run(1, script, seed)
     }
 
@@ -288,7 +288,7 @@ impl Pair {
 
     /// The index of the first request that gets different responses. The comparison ends at a request that has no key
     /// because it took an argument from an earlier response.
-    pub fn first_difference(&self, one: &Run, other: &Run) -> Option<usize> {
+    pub(crate) fn first_difference(&self, one: &Run, other: &Run) -> Option<usize> {
         let keyed = other.calls.iter().take_while(|call| self.shard(call.tag, &call.args).is_some()).count();
         one.responses.iter().zip(&other.responses).take(keyed).position(|(a, b)| a != b)
     }
