@@ -1,10 +1,10 @@
-//! The shipped protocols: they have no diagnostics, and their canonical texts and plans are pinned.
+//! The shipped protocols: they have no diagnostics, and their rules and plans are pinned.
 //!
-//! The canonical text is hashed into the fingerprint that nodes compare in their handshake. A change to a `text`
-//! snapshot therefore stops nodes of two releases from talking to each other without a declared upgrade.
+//! The rules are hashed into the fingerprint that nodes compare in their handshake. If the hash of a protocol's rules
+//! changes, its nodes of two releases cannot talk to each other without a declared upgrade.
 
 use anabranch_lang::ir::{Protocol, RoleId};
-use anabranch_lang::{expand::expand, parse_file, plan::lower, print::print};
+use anabranch_lang::{expand::expand, parse_file, plan::lower, print::tokens_without_comments};
 use std::path::Path;
 
 /// The protocols in a directory, apart from those of tests. Fails on any diagnostic.
@@ -25,31 +25,30 @@ fn protocols(directory: &Path) -> Vec<Protocol> {
     all
 }
 
-#[track_caller]
-fn pin(directory: &str, least: usize) {
-    let all = protocols(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(directory));
-    assert!(all.len() >= least, "{} protocols", all.len());
+/// The plans that are pinned in full, so that a change to the planner shows in a diff that can be read.
+const IN_FULL: [&str; 4] = ["raft", "two_pc", "two_pc_scaled", "voting"];
+
+#[test]
+fn shipped_protocols_are_clean_and_their_plans_unchanged() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut all = Vec::from_iter(["protocols", "benches/paper/src/micro", "examples"].iter().flat_map(|d| protocols(&root.join(d))));
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    let hash = |text: &str| crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(text.as_bytes());
+    let mut hashes = String::from("rules    plan\n");
+    let mut settings = insta::Settings::clone_current();
+    settings.set_snapshot_path("snapshots/protocols");
+    settings.set_prepend_module_to_snapshot(false);
+    settings.set_omit_expression(true);
+    let _bound = settings.bind_to_scope();
     for written in all {
         let plain = expand(&written).unwrap();
         let plans = (0..plain.roles.len() as u32).map(|role| lower(&plain, RoleId(role)).to_string());
-        insta::with_settings!({
-            snapshot_path => format!("snapshots/{directory}"),
-            prepend_module_to_snapshot => false,
-            omit_expression => true,
-        }, {
-            insta::assert_snapshot!(format!("{}.text", written.name), print(&plain));
-            insta::assert_snapshot!(format!("{}.plan", written.name), plans.collect::<Vec<_>>().join("\n"));
-        });
+        let plan = Vec::from_iter(plans).join("\n");
+        let rules = tokens_without_comments(&plain).join(" ");
+        hashes += &format!("{:08x} {:08x} {}\n", hash(&rules), hash(&plan), written.name);
+        if IN_FULL.contains(&&*written.name) {
+            insta::assert_snapshot!(format!("{}.plan", written.name), plan);
+        }
     }
-}
-
-#[test]
-fn the_library_is_clean_and_unchanged() {
-    pin("protocols", 14);
-    pin("benches/paper/src/micro", 14);
-}
-
-#[test]
-fn the_examples_are_clean_and_unchanged() {
-    pin("examples", 6);
+    insta::assert_snapshot!("hashes", hashes);
 }
