@@ -200,7 +200,7 @@ pub fn equip_like(
 
 /// Returns the mismatches between a protocol's calls and its functions.
 pub(crate) fn check(protocol: &dyn Protocol) -> Vec<String> {
-    let calls = protocol.calls.clone();
+    let calls = &protocol.calls;
     match protocol.functions.as_deref() {
         Some(functions) => functions.check(&calls),
         None => Registry(Vec::new()).check(&calls),
@@ -356,7 +356,7 @@ impl Calling {
         node: &str,
         wake: impl Fn() + Send + 'static,
     ) -> io::Result<Option<Calling>> {
-        let calls = protocol.calls.clone();
+        let calls = &protocol.calls;
         if !calls.iter().any(|call| call.role == position.role) {
             return Ok(None);
         }

@@ -114,9 +114,9 @@ pub struct DiskStats {
     /// Bytes that are not yet durable. Outputs that depend on them are held.
     pub waiting_bytes: u64,
     /// How long the write in flight has taken so far.
-    pub(crate) busy_ms: u64,
+    pub busy_ms: u64,
     /// Whether the WAL is stored in the log service (`storage`).
-    pub(crate) in_log: bool,
+    pub in_log: bool,
 }
 
 /// Calls of one name that keep failing.
@@ -126,7 +126,7 @@ pub struct CallStats {
     /// The call's name.
     pub call: String,
     /// How long all calls have been failing.
-    pub(crate) failing_ms: u64,
+    pub failing_ms: u64,
     /// The last error.
     pub why: String,
 }

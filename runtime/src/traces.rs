@@ -35,8 +35,8 @@ impl Traces {
         let (lines, waiting) = sync_channel(LINES);
         let path = dir.join(format!("{node}.jsonl"));
         std::thread::Builder::new().name("traces".into()).spawn(move || write(&path, &waiting))?;
-        let messages = protocol.messages.clone().into_iter().map(|m| (m.tag, m.name));
-        let names = messages.chain(protocol.requests.clone().into_iter().map(|r| (r.tag, r.name))).collect();
+        let messages = protocol.messages.iter().map(|m| (m.tag, m.name));
+        let names = messages.chain(protocol.requests.iter().map(|r| (r.tag, r.name))).collect();
         let (deployment, node) = (deployment.to_string(), node.to_string());
         Ok(Traces { lines, protocol: protocol.clone(), deployment, node, names })
     }

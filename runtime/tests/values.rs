@@ -95,7 +95,7 @@ impl World {
         }
     }
     fn ask(&mut self, name: &str, args: &[u8]) -> Done {
-        let requests = self.protocol.requests.clone();
+        let requests = &self.protocol.requests;
         let tag = requests.iter().find(|r| r.name == name).expect("a request").tag;
         self.asked += 1;
         let req = Req { session: 7, number: self.asked };

@@ -26,7 +26,7 @@ pub fn run(args: &Call, protocols: &Protocols) -> Result {
     let timeout = parse_duration(&args.timeout).ok_or_else(|| {
         usage(format!("{:?} is not a duration\n  help: write it as 500ms or 5s", args.timeout))
     })?;
-    let requests = protocol.requests.clone();
+    let requests = &protocol.requests;
     let info = requests.iter().find(|r| r.name == args.request).ok_or_else(|| {
         let all: Vec<String> = requests.iter().map(|info| signature(protocol, info)).collect();
         let message = format!(

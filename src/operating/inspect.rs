@@ -99,7 +99,7 @@ fn rows(
     table: &str,
 ) -> Result<std::result::Result<(), QueryError>> {
     let role = deployment.layout().position(node).map_or(0, |position| position.role);
-    let tables = protocol.tables.clone();
+    let tables = &protocol.tables;
     let Some(info) = tables.iter().find(|t| t.name == table && t.role == role) else {
         // If no node is named, skip the nodes whose role does not have this table.
         if args.node.is_none() && tables.iter().any(|t| t.name == table) {

@@ -173,7 +173,7 @@ impl Service {
     /// Computes a function's next step with this program's code, or why it cannot continue. Has no external side
     /// effects.
     fn next(&self, arguments: [Value; 5]) -> Result<std::result::Result<Value, String>> {
-        let calls = self.protocol.calls.clone();
+        let calls = &self.protocol.calls;
         let call = calls.iter().find(|call| call.name == "advance");
         let (Some(call), Some(functions)) = (call, self.protocol.functions.as_deref()) else {
             return Err(usage(

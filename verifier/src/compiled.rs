@@ -44,10 +44,10 @@ impl RoleShapes {
         let shapes = |columns: Vec<(&str, Schema)>| columns.into_iter().map(|c| c.1).collect::<Vec<_>>();
         let mut columns = BTreeMap::new();
         let mut replies = BTreeMap::new();
-        for m in descriptor.messages.clone() {
+        for m in &descriptor.messages {
             columns.insert(RelId(u32::from(m.tag)), shapes(m.columns));
         }
-        for r in descriptor.requests.clone() {
+        for r in &descriptor.requests {
             let id = RelId(u32::from(r.tag));
             columns.insert(id, shapes(r.args));
             replies.insert(id, (shapes(r.reply), r.error));

@@ -32,13 +32,18 @@ pub use deployed::Deployed;
 pub use gain::Gain;
 pub use interleave::{Plan, interleave};
 pub use load::Outcome;
-pub use open::{Arrivals, curve, open_loop};
+pub use open::{ curve, };
+pub(crate) use open::Arrivals;
+pub(crate) use open::open_loop;
 pub use process::{NodeProcess, Usage};
 pub use recorder::Recorder;
-pub use report::{Measurement, NodeFigures, Report};
+pub use report::{Measurement,  Report};
+pub(crate) use report::NodeFigures;
 pub use sweep::{Gains, Sweep, gains};
-pub use workload::{Shape, Share, Workload, WorkloadError};
-pub use workload_file::{WorkloadFile, WorkloadFileError};
+pub use workload::{Shape, Share, Workload, };
+pub(crate) use workload::WorkloadError;
+pub use workload_file::{WorkloadFile, };
+pub(crate) use workload_file::WorkloadFileError;
 
 use std::collections::BTreeMap;
 

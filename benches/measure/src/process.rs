@@ -29,15 +29,15 @@ pub struct Usage {
     /// Time on a CPU, in nanoseconds.
     pub cpu_ns: u64,
     /// CPU time in user mode, in clock ticks.
-    pub(crate) user_ticks: u64,
+    pub user_ticks: u64,
     /// CPU time in the kernel, in clock ticks.
-    pub(crate) system_ticks: u64,
+    pub system_ticks: u64,
     /// Voluntary context switches: the process slept and was woken.
-    pub(crate) wakeups: u64,
+    pub wakeups: u64,
     /// Involuntary context switches: the process was preempted.
-    pub(crate) preemptions: u64,
+    pub preemptions: u64,
     /// Resident memory in KiB: a level, not a difference.
-    pub(crate) rss_kib: u64,
+    pub rss_kib: u64,
 }
 
 impl Usage {

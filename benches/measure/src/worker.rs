@@ -13,7 +13,8 @@ mod profile;
 
 pub use availability::{Availability, Fatal, Outages};
 pub use job::{Compared, Experiment, Job, Verdict, WorkerMessage};
-pub use profile::{Column, NodeProfile, Profiled};
+pub use profile::{Column,  Profiled};
+pub(crate) use profile::NodeProfile;
 
 use anabranch::core::node::Protocol;
 use error::JobError;

@@ -30,7 +30,7 @@ pub struct Shape {
     /// The seed of the random number generator.
     pub seed: u64,
     /// Whether the n-th request takes the n-th key, instead of a random one.
-    pub(crate) in_order: bool,
+    pub in_order: bool,
 }
 
 impl Default for Shape {
@@ -192,7 +192,7 @@ fn prepare_all(
     count: usize,
     max_bytes: usize,
 ) -> Result<Vec<Prepared>, WorkloadError> {
-    let requests = protocol.requests.clone();
+    let requests = &protocol.requests;
     let (mut parts, mut weights) = (Vec::new(), 0);
     for entry in entries {
         let Some(info) = requests.iter().find(|r| r.name == entry.request) else {

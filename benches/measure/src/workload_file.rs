@@ -186,7 +186,7 @@ impl WorkloadFile {
                 .map(|r| (r.name.get_ref().clone(), r.weight.unwrap_or(1)))
                 .collect();
         }
-        let requests = protocol.requests.clone();
+        let requests = &protocol.requests;
         let Some((first, others)) = requests.split_first() else { return Vec::new() };
         let is_related = |other: &&RequestInfo| {
             other.args.iter().any(|(name, _)| first.args.iter().any(|(shared, _)| shared == name))

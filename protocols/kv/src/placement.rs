@@ -29,7 +29,7 @@ pub(crate) struct Placement {
      earlier one was wrong or a shard is lost, pass `--reassign` once. To change the number of shards, \
      restore a backup into a new store"
 )]
-pub(crate) struct PlacementError {
+pub struct PlacementError {
     position: u64,
     count: u64,
     why: String,

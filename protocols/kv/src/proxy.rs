@@ -139,7 +139,7 @@ pub async fn connect(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
 ) -> Result<Lanes<Remote>, ConnectError> {
-    let requests = protocol.requests.clone();
+    let requests = &protocol.requests;
     let tag = |name: &str| requests.iter().find(|request| request.name == name).map(|request| request.tag);
     let replicas =
         deployment.roles.iter().find(|role| role.name == "replica").map_or(0, |role| role.instances);

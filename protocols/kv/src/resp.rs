@@ -193,7 +193,7 @@ pub(crate) fn first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// A buffer of encoded replies.
 #[derive(Debug, Default)]
-pub(crate) struct Replies {
+pub struct Replies {
     /// The replies in wire format.
     pub bytes: Vec<u8>,
     /// Whether to use RESP3, which distinguishes maps and sets from arrays, and has a single null type.

@@ -20,7 +20,7 @@ mod s3;
 #[cfg(feature = "tls")]
 mod tls;
 
-pub use embedded::Embedded;
+pub(crate) use embedded::Embedded;
 pub use memory::Memory;
 #[cfg(feature = "postgres")]
 pub use postgres::Postgres;

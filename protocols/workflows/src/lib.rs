@@ -54,10 +54,12 @@ mod tx;
 mod workers;
 
 pub use anabranch_http::{Access, Endpoint, EndpointError, TlsError, Token, TokenError};
-pub use ctx::{Awaited, Cancelled, Child, Ctx, Signal, Table, TimedOut};
+pub use ctx::{ Cancelled, Child, Ctx, Signal, Table, TimedOut};
+pub(crate) use ctx::Awaited;
 pub use failure::final_error;
 pub use remote::{Apps, describe_step};
 pub use replay::{Definition, Workflow, protocol, with_rules};
-pub use service::{Listed, Refused, Workflows};
+pub use service::{ Refused, Workflows};
+pub(crate) use service::Listed;
 pub use step::NoResult;
 pub use tx::Tx;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One scope of terms: a rule, or a timer's `while`.
 pub struct Scope<'p> {
     /// Its terms and reads.
-    pub(crate) closure: Closure<'p>,
+    pub closure: Closure<'p>,
     /// The rule; `None` for a timer.
     pub rule: Option<(RuleId, &'p Rule)>,
     /// The local relation that it writes; `None` for messages, responses and empty heads.

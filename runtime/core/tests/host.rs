@@ -751,7 +751,7 @@ fn a_slow_minority_does_not_set_the_pace() {
             town.pass(50);
             early += u64::from(town.host(0).counted().requests_in > before);
         }
-        assert!(if waited_for { early < 120 } else { early > 160 }, "{disk}, {text}, {slow:?}: {early}");
+        assert!(if waited_for { early < 120 } else { early > 160 }, "{disk}, {voter:?}, {slow:?}: {early}");
         assert!(town.ended.is_empty());
     }
 }

@@ -25,7 +25,7 @@ pub struct LoadOptions {
     /// How long to wait for a response.
     pub timeout: Duration,
     /// How long to try to connect.
-    pub(crate) connect_timeout: Duration,
+    pub connect_timeout: Duration,
 }
 
 impl Default for LoadOptions {

@@ -423,7 +423,7 @@ impl Parser<'_> {
         top: Table<'_>,
         protocol: &dyn Protocol,
     ) -> BTreeMap<String, anabranch_core::value::Value> {
-        let infos = protocol.params.clone();
+        let infos = &protocol.params;
         let mut params = BTreeMap::new();
         let given = match top.get("params") {
             Some(found) => self.table(found),

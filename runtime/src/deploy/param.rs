@@ -35,7 +35,7 @@ pub(super) fn exceeds_toml_integer(text: &str) -> bool {
 
 /// The parameter with this name.
 pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, ParamError> {
-    let infos = protocol.params.clone();
+    let infos = &protocol.params;
     let names: Vec<&str> = infos.iter().map(|info| info.name).collect();
     infos.into_iter().find(|info| info.name == name).ok_or_else(|| ParamError {
         message: format!("there is no param `{name}`"),

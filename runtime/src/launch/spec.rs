@@ -54,7 +54,7 @@ impl Spec {
         monitor: Option<SocketAddr>,
     ) -> Spec {
         let mut params = BTreeMap::new();
-        for info in protocol.params.clone() {
+        for info in &protocol.params {
             let Some(value) = deployment.params.get(info.name) else { continue };
             let mut bytes = Vec::new();
             let fits = info.schema.encode(value, &mut bytes);
@@ -105,7 +105,7 @@ impl Spec {
             RoleDeployment { name: name.to_string(), instances, partitions, addresses, durability, spare }
         };
         let mut params = BTreeMap::new();
-        for info in protocol.params.clone() {
+        for info in &protocol.params {
             if let Some(bytes) = self.params.get(info.name) {
                 params.insert(info.name.to_string(), info.schema.decode(&mut Reader::new(bytes)).ok()?);
             }

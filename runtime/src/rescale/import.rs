@@ -45,7 +45,7 @@ impl Target<'_> {
 
     fn relation(&self, name: &str) -> LoggedInfo {
         let found =
-            self.protocol.logged.clone().into_iter().find(|l| l.role == self.position.role && l.name == name);
+            self.protocol.logged.iter().find(|l| l.role == self.position.role && l.name == name);
         found.expect("the plan names relations of the new program")
     }
 

@@ -100,7 +100,7 @@ impl Planner<'_> {
             ..Plan::default()
         };
         let mut used = BTreeSet::new();
-        for relation in self.protocol.logged.clone() {
+        for relation in &self.protocol.logged {
             self.fill(&roles, &relation, &mut plan, &mut used)?;
         }
         self.check_unused(&roles, &used, &mut plan)?;
@@ -176,7 +176,7 @@ impl Planner<'_> {
     /// Whether a channel of `logged` messages keeps its outbox: it has the same ends, and both are unchanged.
     fn is_kept(&self, roles: &[OldRole<'_>], channel: &str) -> bool {
         let is_of_channel = |purpose: &Purpose| matches!(purpose, Purpose::Outbox(of) | Purpose::Receipts(of) if of == channel);
-        let logged = self.protocol.logged.clone();
+        let logged = &self.protocol.logged;
         roles.iter().all(|old| {
             let mut tables = old.relations().filter(|(_, purpose)| is_of_channel(purpose));
             tables.all(|(name, _)| {
@@ -266,7 +266,7 @@ impl Planner<'_> {
 
     /// The copy whose receiving table is `relation`, with its index.
     fn copy_into(&self, relation: &LoggedInfo) -> Option<(usize, &'static CopyInfo)> {
-        let logged = self.protocol.logged.clone();
+        let logged = &self.protocol.logged;
         self.protocol.copies.iter().enumerate().find(|(_, copy)| {
             let is_receiver = logged.iter().any(|l| l.role == relation.role && l.name == receipts_of(copy));
             is_receiver

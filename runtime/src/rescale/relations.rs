@@ -49,7 +49,7 @@ impl InitialValues {
     /// Those of an instance.
     pub fn of(protocol: &dyn Protocol, deployment: &Deployment, instance: u32) -> InitialValues {
         let mut all = Vec::new();
-        for relation in protocol.logged.clone() {
+        for relation in &protocol.logged {
             let last = deployment.roles[usize::from(relation.role)].instances.saturating_sub(1);
             let position = NodePosition { role: relation.role, instance: instance.min(last), partition: 0 };
             let rows = match relation.key {

@@ -183,7 +183,7 @@ impl World {
         };
         let mut node = self.protocol.node(setup);
         // Some views have rows only in a node that is traced. Other nodes run as they do when deployed.
-        let mut tables = self.protocol.tables.clone().into_iter().filter(|t| t.role == position.role);
+        let mut tables = self.protocol.tables.iter().filter(|t| t.role == position.role);
         let lacks =
             tables.any(|t| self.shown.iter().any(|name| name == t.name) && node.rows(t.name).is_none());
         node.trace(lacks);
@@ -237,7 +237,7 @@ impl World {
 
     /// Collects a tick's outputs, sorted.
     fn take(&mut self, from: usize, out: &Outbox) -> Step {
-        let infos = self.protocol.messages.clone();
+        let infos = &self.protocol.messages;
         let mut sent = Vec::new();
         for to in &out.dirty {
             let batch = &out.batches[to.0 as usize];
@@ -275,7 +275,7 @@ impl World {
 
     /// Durable events, which go to the application.
     fn describe_outputs(&mut self, out: &Outbox) -> Step {
-        let infos = self.protocol.events.clone();
+        let infos = &self.protocol.events;
         let mut lines = Vec::new();
         let mut start = 0;
         for end in &out.events.ends {
@@ -292,7 +292,7 @@ impl World {
 
     /// Calls of external functions.
     fn made(&mut self, from: usize, out: &Outbox) -> Step {
-        let infos = self.protocol.calls.clone();
+        let infos = &self.protocol.calls;
         let mut made = Vec::new();
         let mut start = 0;
         for end in &out.calls.ends {
@@ -364,7 +364,7 @@ impl World {
     }
 
     fn answer(&mut self, tag: u16, req: Req, answer: &Answer) -> Step<String> {
-        let requests = self.protocol.requests.clone();
+        let requests = &self.protocol.requests;
         let info = requests.iter().find(|r| r.tag == tag).ok_or("an answer to an unknown request")?;
         let name = self.names.value(&Schema::Req, &Value::Req(req));
         Ok(match answer {
@@ -405,7 +405,7 @@ impl World {
         let number: u64 = rest.strip_prefix('r').and_then(|n| n.parse().ok()).ok_or("expected `gone r1`")?;
         let (tag, args, at) =
             self.requests.get(number.wrapping_sub(1) as usize).cloned().ok_or("no such request")?;
-        let info = self.protocol.requests.clone().into_iter().find(|r| r.tag == tag).expect("it was made");
+        let info = self.protocol.requests.iter().find(|r| r.tag == tag).expect("it was made");
         let tag = info.gone.ok_or_else(|| format!("no rule reads `{}.gone`", info.name))?;
         let message = anabranch_core::node::gone(tag, request(number), &args);
         self.live(at)?.deliver(&mut Reader::new(&message)).map_err(|e| e.to_string())?;
@@ -423,7 +423,7 @@ impl World {
         }
         let (name, args, at) = call(rest).ok_or("expected `request name(args) at node`")?;
         let place = at.strip_prefix("at ").ok_or("expected `at node` after the request")?.trim();
-        let requests = self.protocol.requests.clone();
+        let requests = &self.protocol.requests;
         let info = requests
             .iter()
             .find(|r| r.name == name)
@@ -565,7 +565,7 @@ impl World {
     fn fire(&mut self, rest: &str) -> Step {
         let (name, timer) = rest.split_once(' ').ok_or("expected `fire node timer`")?;
         let i = self.find_node(name)?;
-        let timers = self.protocol.timers.clone();
+        let timers = &self.protocol.timers;
         let tags: Vec<u16> = timers.iter().filter(|t| t.name == timer.trim()).map(|t| t.tag).collect();
         let rows = self.live(i)?.waiting();
         let mut fired = 0;
@@ -616,7 +616,7 @@ impl World {
         let i = self.find_node(name)?;
         let table = table.trim();
         let role = self.names.roles.iter().position(|r| name.starts_with(&format!("{r}.")));
-        let tables = self.protocol.tables.clone();
+        let tables = &self.protocol.tables;
         let own = || tables.iter().filter(|t| Some(usize::from(t.role)) == role);
         let info = own().find(|t| t.name == table).ok_or_else(|| {
             let all: Vec<&str> = own().filter(|t| !t.ghost).map(|t| t.name).collect();
@@ -631,7 +631,7 @@ impl World {
 
     fn waiting(&mut self, rest: &str) -> Step {
         let i = self.find_node(rest)?;
-        let timers = self.protocol.timers.clone();
+        let timers = &self.protocol.timers;
         let rows = self.live(i)?.waiting();
         let line = |row: &anabranch_core::node::TimerRow| match timers.iter().find(|t| t.tag == row.timer) {
             Some(info) => {

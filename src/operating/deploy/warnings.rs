@@ -43,7 +43,7 @@ pub(super) fn of(
 /// A warning if the protocol has durable state, which the deployment does not store.
 pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
     let first =
-        protocol.logged.clone().into_iter().next().filter(|_| deployment.durability == Durability::Off)?;
+        protocol.logged.iter().next().filter(|_| deployment.durability == Durability::Off)?;
     Some(format!(
         "`durability` is off, so `{}` and all other durable state is lost when a node exits\n  \
          help: remove `durability = \"off\"` from the deployment file",

@@ -200,7 +200,7 @@ pub fn check_session_command(command: Value) -> Result<Value> {
 /// uses `Sessions` in order to return them to clients.
 fn reply_schemas(protocol: &dyn Protocol) -> Vec<Schema> {
     let mut schemas = Vec::new();
-    for request in protocol.requests.clone() {
+    for request in &protocol.requests {
         let columns: Vec<Schema> = request.reply.into_iter().map(|(_, schema)| schema).collect();
         schemas.extend(columns.iter().cloned());
         schemas.push(Schema::Tuple(columns));

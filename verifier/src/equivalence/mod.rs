@@ -190,7 +190,7 @@ pub struct Compared {
     /// The most requests that nodes received in one history of an exhaustive search.
     pub taken: usize,
     /// Like `answered` for the original, if the new protocol was explored exhaustively.
-    pub(crate) answerable: BTreeMap<String, bool>,
+    pub answerable: BTreeMap<String, bool>,
     /// Whether the original, and the new protocol, had too many states.
     pub open: [bool; 2],
     /// The cost in moves. A macro-step that an engine had to run counts as [`STEP`](crate::model::STEP).

@@ -67,9 +67,9 @@ pub struct Interpretation {
     /// The fields and variants of known types.
     pub shapes: BTreeMap<String, Shape>,
     /// The number of low bits of a route that are ignored when choosing a partition. See [`IGNORED_ROUTE_BITS`].
-    pub(crate) ignored_route_bits: u32,
+    pub ignored_route_bits: u32,
     /// The names that were passed to [`Interpretation::guess`].
-    pub(crate) guessed: Arc<Mutex<BTreeSet<String>>>,
+    pub guessed: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// The number of low bits of a route that runs from source ignore. Any function of a key is a valid choice of

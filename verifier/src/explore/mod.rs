@@ -62,9 +62,9 @@ pub struct Options {
     /// The maximum number of states.
     pub max_states: usize,
     /// The maximum number of moves from the initial state.
-    pub(crate) max_depth: usize,
+    pub max_depth: usize,
     /// The time limit in seconds.
-    pub(crate) max_seconds: Option<f64>,
+    pub max_seconds: Option<f64>,
     /// Counts the visited states, so that another thread can show progress.
     pub seen: Arc<AtomicUsize>,
     /// Whether to compute where runs end, which `eventually` and complete histories need.
@@ -72,9 +72,9 @@ pub struct Options {
     /// Whether to continue after the first violation.
     pub all: bool,
     /// Whether to skip the protocol's properties.
-    pub(crate) without_properties: bool,
+    pub without_properties: bool,
     /// A history to find a path to ([`Report::path`]). If `ends` is set, it must be the history of a complete run.
-    pub(crate) goal: Option<History>,
+    pub goal: Option<History>,
 }
 
 impl Default for Options {

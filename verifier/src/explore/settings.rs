@@ -38,7 +38,7 @@ pub struct Settings {
     /// The maximum number of states.
     pub max_states: usize,
     /// The time limit in seconds.
-    pub(crate) max_seconds: Option<f64>,
+    pub max_seconds: Option<f64>,
     /// See [`Options::seen`](super::Options::seen).
     pub seen: Arc<AtomicUsize>,
 }

@@ -42,7 +42,7 @@ pub struct World<'a> {
     pub last: &'a Facts,
     pub kept: &'a Facts,
     /// The derivation counts of events, where needed.
-    pub(crate) derivations: &'a Derivations,
+    pub derivations: &'a Derivations,
     /// The expressions that have had an arithmetic error in this tick.
     pub errors: &'a Errors,
 }

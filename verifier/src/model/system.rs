@@ -90,13 +90,13 @@ pub struct Scope {
     pub limits_after_crash: BTreeMap<String, u32>,
     /// Whether the limits ignore rows that fire while something is in flight and have no effect, as at a frozen
     /// partition.
-    pub(crate) spare_idle: bool,
+    pub spare_idle: bool,
     /// The role whose nodes may crash, including its parts. `None` means any role.
     pub crashing_role: Option<String>,
     /// Whether nodes crash only while nothing is in flight.
-    pub(crate) quiescent_crashes: bool,
+    pub quiescent_crashes: bool,
     /// Whether clients may be slow to send, retry and time out, so that timers do not wait for them.
-    pub(crate) slow_clients: bool,
+    pub slow_clients: bool,
     /// How often a waiting client retries a `resend` request while nothing else is in flight. Retries that were
     /// redirected do not count.
     pub repeats: u32,
@@ -112,7 +112,7 @@ pub struct Scope {
     /// The number of seeds tried for ticks that use `choose`, `index()` or `random()`.
     pub seeds: u32,
     /// The number of values that `random()` may return in a search from source.
-    pub(crate) random_values: u32,
+    pub random_values: u32,
     /// Whether clients send, and the clock advances, only when no node has any input other than timer rows.
     pub settled: bool,
     /// The milliseconds by which the clock advances between each response and that client's next request.
@@ -360,7 +360,7 @@ impl System {
             return Err(SetupError::Scope(problem));
         }
         let defaults =
-            descriptor.params.clone().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
+            descriptor.params.iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
         let mut all: BTreeMap<String, Value> = defaults.collect();
         all.extend(params);
         // A `<=` rule may be inlined into the rules that read it, so its firings are unknown. Count it as fired.

@@ -206,7 +206,7 @@ pub struct Report {
     /// Faults that happened in each run.
     pub fault_counts: Distribution,
     /// The first seed whose run fell short of [`Options::least_faults`] or [`Options::least_answered`].
-    pub(crate) below_minimum: Option<u64>,
+    pub below_minimum: Option<u64>,
     /// Faults that actually happened.
     pub faults: Tally,
     /// `sometimes` and `eventually` properties that held in some run.
@@ -214,7 +214,7 @@ pub struct Report {
     /// All `sometimes` properties.
     pub sometimes: BTreeSet<String>,
     /// The campaign's coverage of the protocol.
-    pub(crate) coverage: Coverage,
+    pub coverage: Coverage,
     /// Requests, nodes and rules that were never exercised. These do not fail the campaign.
     pub untried: Vec<Untried>,
     /// Requested faults that cannot happen in this deployment.
@@ -577,7 +577,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
         ));
     }
     for check in tester.checks.iter().map(|make| make()) {
-        for request in tester.protocol.requests.clone() {
+        for request in &tester.protocol.requests {
             let asked = report.coverage.requests.get(&request.tag);
             let is_checked =
                 check.requests().contains(&request.name) || check.is_about_all() && asked.is_some();

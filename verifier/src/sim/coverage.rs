@@ -142,7 +142,7 @@ impl Coverage {
     /// Describes, in one sentence each, the requests, nodes, links and rules that were never exercised.
     pub fn missing(&self, tester: &Tester) -> Vec<Untried> {
         let mut out = Vec::new();
-        for request in tester.protocol.requests.clone() {
+        for request in &tester.protocol.requests {
             match self.requests.get(&request.tag) {
                 None => {
                     out.push(UntriedKind::Request.entry(format!("`{}` was never requested", request.name)))

@@ -131,7 +131,7 @@ impl Counterexample {
         let protocol = tester.protocol;
         let roles = protocol.roles;
         let sizes = roles.iter().zip(&plan.layout.roles);
-        let infos = protocol.params.clone();
+        let infos = &protocol.params;
         let param = |(name, value): (&String, &Value)| {
             let info = infos.iter().find(|p| p.name == name)?;
             Some((name.clone(), info.schema.print(value, roles)))
@@ -196,7 +196,7 @@ impl Counterexample {
         }
         let mut params = BTreeMap::new();
         for (name, text) in &self.params {
-            let Some(info) = protocol.params.clone().into_iter().find(|p| p.name == name) else {
+            let Some(info) = protocol.params.iter().find(|p| p.name == name) else {
                 return wrong(format!("`{}` has no parameter `{name}`", self.protocol));
             };
             let value = info.schema.parse(text, protocol.roles);
@@ -220,7 +220,7 @@ impl Counterexample {
     /// Builds the run's plan. Fails if the file mentions anything that `protocol` does not have.
     pub fn plan(&self, protocol: &dyn Protocol) -> Result<Plan, FileError> {
         let (layout, params) = self.deployment(protocol)?;
-        let requests = protocol.requests.clone();
+        let requests = &protocol.requests;
         let all = workload::Request::all(protocol);
         let mut clients = Vec::new();
         for script in &self.clients {

@@ -76,7 +76,7 @@ pub struct Outcome {
     /// Simulation events processed.
     pub events: u64,
     /// The cost of checking, in rows: the rows passed to properties, plus an equivalent for counting derivations.
-    pub(crate) checking_cost: u64,
+    pub checking_cost: u64,
     /// Messages received, including requests and replies.
     pub messages: u64,
     /// Ticks of all nodes.
@@ -88,7 +88,7 @@ pub struct Outcome {
     /// Times that a node was fenced, and discarded its later records.
     pub cut_off: u64,
     /// Durable events delivered to applications.
-    pub(crate) durable_events: u64,
+    pub durable_events: u64,
     /// Ticks that were compared with the interpreter.
     pub compared: u64,
     /// Faults that actually happened.
@@ -98,7 +98,7 @@ pub struct Outcome {
     /// The clients' requests and their outcomes.
     pub calls: Vec<Call>,
     /// The run's coverage of the protocol.
-    pub(crate) coverage: Coverage,
+    pub coverage: Coverage,
     /// The `sometimes` and `eventually` properties that held, as indices into the protocol's list.
     pub held: Vec<usize>,
     /// The violation that ended the run, if any.

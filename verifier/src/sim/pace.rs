@@ -33,7 +33,7 @@ pub struct Span {
     /// Requests are sent and faults start within this much virtual time.
     pub us: u64,
     /// A fault lasts for up to about half of this time.
-    pub(crate) longest_us: u64,
+    pub longest_us: u64,
     /// Whether most faults are long, and may outlast the span.
     pub slow: bool,
 }

@@ -28,7 +28,7 @@ pub struct Shape {
     /// The time after the faults for clients to finish and for `eventually` properties to hold.
     pub settle_us: u64,
     /// The clients' timeout. It is extended if the protocol's timers take longer.
-    pub(crate) patience_us: u64,
+    pub patience_us: u64,
     /// The kinds of faults.
     pub faults: Faults,
     /// Whether nodes speculate ([`Vary::speculates`]). `ANABRANCH_SPECULATIVE=1` makes this the default, so that all
@@ -221,7 +221,7 @@ pub struct Plan {
     /// The maximum time that the run continues after `calm_us`.
     pub settle_us: u64,
     /// The clients' timeout.
-    pub(crate) patience_us: u64,
+    pub patience_us: u64,
     /// The variation apart from faults.
     pub vary: Vary,
     /// Bugs injected into the runtime.

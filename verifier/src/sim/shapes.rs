@@ -40,13 +40,13 @@ fn by_tag<T>(items: Vec<T>, tag: impl Fn(&T) -> u16) -> Vec<Option<T>> {
 impl Shapes {
     /// Indexes a protocol's schemas.
     pub fn new(protocol: &dyn Protocol) -> Shapes {
-        let requests = protocol.requests.clone();
+        let requests = &protocol.requests;
         let meets = |role: usize| {
             requests
                 .iter()
                 .any(|r| usize::from(r.role) == role || r.answered_by.iter().any(|&a| usize::from(a) == role))
         };
-        let calls = protocol.calls.clone();
+        let calls = &protocol.calls;
         let program = (!calls.is_empty()).then(|| super::tester::rules_of(protocol).ok());
         let constants = program.flatten().map_or_else(Constants::default, |p| Constants::of(&p));
         Shapes {

@@ -34,7 +34,7 @@ pub(super) fn generate(
 fn choose(protocol: &dyn Protocol, layout: &Layout, rate: f64, span_us: u64, rng: &mut Rng) -> Vec<Fault> {
     let all: Vec<u32> = (0..layout.nodes()).collect();
     let mut holds = Vec::new();
-    for info in protocol.messages.clone() {
+    for info in &protocol.messages {
         let takes =
             |node: &u32| layout.position(NodeIndex(*node)).is_some_and(|position| position.role == info.role);
         let receivers: Vec<u32> = all.iter().copied().filter(takes).collect();

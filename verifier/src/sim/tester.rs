@@ -30,7 +30,7 @@ pub type CheckMaker = Arc<dyn Fn() -> Box<dyn Check> + Send + Sync>;
 /// Converts parameters to their declared types. A caller may give a duration as milliseconds, and a saved
 /// counterexample must parse again.
 fn typed(protocol: &dyn Protocol, params: BTreeMap<String, Value>) -> BTreeMap<String, Value> {
-    let infos = protocol.params.clone();
+    let infos = &protocol.params;
     let typed = |(name, value): (String, Value)| {
         let found = infos.iter().find(|info| info.name == name).and_then(|info| {
             let mut bytes = Vec::new();
@@ -96,7 +96,7 @@ fn properties(
     params: &BTreeMap<String, Value>,
 ) -> Properties {
     let mut all: BTreeMap<String, Value> =
-        protocol.params.clone().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
+        protocol.params.iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
     all.extend(params.clone());
     let places = (0..ir.rules.len()).map(|i| place(protocol, ir, i)).collect();
     let columns = (0..ir.roles.len() as u16)

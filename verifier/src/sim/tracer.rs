@@ -85,14 +85,14 @@ impl Tracer {
         let mut columns = BTreeMap::new();
         let only = |c: Vec<(&str, Schema)>| c.into_iter().map(|c| c.1).collect::<Vec<_>>();
         let mut states = BTreeSet::new();
-        for t in protocol.tables.clone() {
+        for t in &protocol.tables {
             states.insert((t.role, t.name));
             columns.insert((t.role, t.name.to_string()), only(t.columns));
         }
-        for m in protocol.messages.clone() {
+        for m in &protocol.messages {
             columns.insert((m.role, m.name.to_string()), only(m.columns));
         }
-        for r in protocol.requests.clone() {
+        for r in &protocol.requests {
             let mut all = vec![Schema::Req];
             all.extend(only(r.args));
             columns.insert((r.role, r.name.to_string()), all);
@@ -271,7 +271,7 @@ impl World<'_> {
     pub(super) fn trace_start(&mut self, node: u32, incarnation: u64) {
         let (Some(_), Some(running)) = (&self.tracer, &self.homes[node as usize].running) else { return };
         let role = self.plan.layout.position(NodeIndex(node)).map_or(0, |position| position.role);
-        let tables: Vec<_> = self.protocol.tables.clone().into_iter().filter(|t| t.role == role).collect();
+        let tables: Vec<_> = self.protocol.tables.iter().filter(|t| t.role == role).collect();
         // A node's initial rows are not new in its first tick.
         let mut last: BTreeMap<&'static str, Vec<Value>> =
             tables.iter().filter_map(|t| Some((t.name, running.node().rows(t.name)?))).collect();
@@ -516,7 +516,7 @@ impl World<'_> {
     pub(super) fn trace_fired(&mut self, node: u32, timer: u16, row: &Value) {
         let protocol = self.protocol;
         let Some((tracer, shapes)) = self.tracer() else { return };
-        let Some(info) = protocol.timers.clone().into_iter().find(|t| t.tag == timer) else { return };
+        let Some(info) = protocol.timers.iter().find(|t| t.tag == timer) else { return };
         let schemas: Vec<Schema> = info.columns.into_iter().map(|c| c.1).collect();
         let timer = fact(info.name, Some(&schemas), row_of(row), shapes.roles());
         tracer.nodes[node as usize].inputs.push(timer.clone());

@@ -84,9 +84,9 @@ pub struct Stored {
     /// How the relation is stored.
     pub shape: Shape,
     /// Whether the relation is probed by its own delta pipelines.
-    pub(crate) self_probed: bool,
+    pub self_probed: bool,
     /// Whether rows can be enumerated from storage.
-    pub(crate) enumerable: bool,
+    pub enumerable: bool,
     /// Whether membership is computed on demand: see [`super::computed`].
     pub computed: bool,
 }

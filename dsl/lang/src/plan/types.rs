@@ -97,7 +97,7 @@ pub struct Relation {
     pub removable: bool,
     /// Whether a delta pipeline or a recomputation probes the relation. These run while some views are not yet released.
     /// If none does, the relation is read only when it is up to date.
-    pub(crate) probed_by_deltas: bool,
+    pub probed_by_deltas: bool,
     /// Whether anything reads the stored rows, and not only their changes: a probe, a lookup, a scan, or the check that
     /// a fired timer's row still holds. If nothing does, a view needs storage only for inspection.
     pub probed: bool,

@@ -302,7 +302,7 @@ impl<S: Sock> Client<S> {
         session: u64,
         now: Duration,
     ) -> Client<S> {
-        let requests = protocol.requests.clone();
+        let requests = &protocol.requests;
         let mut roles: Vec<u16> =
             requests.iter().flat_map(|r| r.answered_by.iter().copied().chain([r.role])).collect();
         roles.sort_unstable();

@@ -141,7 +141,7 @@ impl Config {
         incarnation: u64,
         boot: u64,
     ) -> Config {
-        let requests = protocol.requests.clone();
+        let requests = &protocol.requests;
         let mut resend = vec![false; requests.iter().map(|r| usize::from(r.tag) + 1).max().unwrap_or(0)];
         let mut early_answers = resend.clone();
         for request in &requests {

@@ -48,9 +48,9 @@ impl Version {
                 describe(m.name, m.declaration, format!("{} {}", m.tag, m.role), types)
             };
             // Call results and `gone` notices do not come from other nodes.
-            let answers = protocol.calls.clone().into_iter().flat_map(|call| [call.done, call.failed]);
+            let answers = protocol.calls.iter().flat_map(|call| [call.done, call.failed]);
             let outside: Vec<u16> = answers.chain(protocol.requests.iter().filter_map(|r| r.gone)).collect();
-            let all = protocol.messages.clone();
+            let all = &protocol.messages;
             let between = all.iter().filter(|m| !outside.contains(&m.tag));
             version.messages = bounded(between.map(message).collect());
         }

@@ -57,7 +57,7 @@ pub(super) type Firsts<'a> = dyn Fn(&str, usize) -> Option<Vec<u8>> + 'a;
 impl Catalog {
     /// The catalog of one role of a protocol.
     pub fn of(protocol: &dyn Protocol, role: u16) -> Catalog {
-        let relations = protocol.logged.clone().into_iter().filter(|logged| logged.role == role);
+        let relations = protocol.logged.iter().filter(|logged| logged.role == role);
         let relations = relations.map(|logged| Relation {
             name: logged.name.to_string(),
             tag: logged.tag.into(),

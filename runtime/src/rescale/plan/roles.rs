@@ -74,7 +74,7 @@ impl Planner<'_> {
             self.nodes.iter().any(|node| node.name.role == role && node.relations.contains_key(name))
         };
         let mut matches: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
-        for new in self.protocol.logged.clone().into_iter().filter(|new| has(new.name)) {
+        for new in self.protocol.logged.iter().filter(|new| has(new.name)) {
             matches.entry(self.whole(new.role)).or_default().insert(new.name);
         }
         let most = matches.values().map(BTreeSet::len).max()?;

@@ -43,7 +43,7 @@ pub fn program(
 ) -> anyhow::Result<Program> {
     let parsed = anabranch_lang::parse_str(descriptor.text);
     let protocol = parsed.protocol.ok_or_else(|| anyhow::anyhow!("{:?}", parsed.diagnostics))?;
-    let params = descriptor.params.clone().into_iter();
+    let params = descriptor.params.iter();
     let defaults = params.filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
     let setup = Setup {
         ids: Ids::Hashed,
@@ -79,10 +79,10 @@ impl Echo {
         let role = program.setup.position.role;
         let shapes = |columns: Vec<(&str, Schema)>| columns.into_iter().map(|c| c.1).collect::<Vec<_>>();
         let mut inputs = Vec::new();
-        for m in descriptor.messages.clone().into_iter().filter(|m| m.role == role) {
+        for m in descriptor.messages.iter().filter(|m| m.role == role) {
             inputs.push((m.name.to_string(), false, shapes(m.columns)));
         }
-        for r in descriptor.requests.clone().into_iter().filter(|r| r.role == role) {
+        for r in descriptor.requests.iter().filter(|r| r.role == role) {
             inputs.push((r.name.to_string(), true, shapes(r.args)));
         }
         let instances = program.setup.layout.roles.iter().map(|r| r.instances).collect();

@@ -87,7 +87,7 @@ impl Catalog {
 fn other_holder(table: &str, protocol: &dyn Protocol, role: u16) -> Option<&'static str> {
     let infos = protocol.role_infos;
     let family = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
-    let tables = protocol.tables.clone().into_iter().filter(|info| info.durable && info.name == table);
+    let tables = protocol.tables.iter().filter(|info| info.durable && info.name == table);
     let holders =
         Vec::from_iter(tables.map(|info| info.role).filter(|holder| family(*holder) == family(role)));
     holders.first().filter(|_| !holders.contains(&role)).map(|holder| protocol.roles[usize::from(*holder)])
