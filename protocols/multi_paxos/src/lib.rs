@@ -15,10 +15,21 @@
 //! result of the first execution.
 //!
 //! # Terms
-//! - A ballot *leads* from the moment at which a majority of acceptors holds it as their promise.
+//! - A ballot *leads* from the moment at which a majority of acceptors holds it as their promise. Its owner is
+//!   `leading` only later, once the acceptors have confirmed that.
 //! - The *floor* is a slot below which a majority of replicas has durably executed everything. Acceptors discard votes
 //!   below it, and a replica that lacks those slots fetches them from another replica.
 //! - A *configuration* (`Members`) is the set of acceptors and replicas that vote. Its first slot identifies it.
+//!
+//! # Tuples in the rules
+//! | type | usual variable | `.0` | `.1` | `.2` | `.3` |
+//! |---|---|---|---|---|---|
+//! | `Ballot` | `b`, or `t` for the highest | first slot of its configuration | round | owner | quorum size |
+//! | `Members` | `m` | first slot | acceptors | replicas | |
+//! | `Beat` | `beat` | ballot | sequence number | | |
+//! | `SnapshotId` | `of` | sender | first slot not covered | length in bytes | |
+//!
+//! So `@ b.2` sends to the ballot's owner, and `m.0 == b.0` says that the ballot belongs to the configuration `m`.
 //!
 //! # Differences from textbook MultiPaxos
 //! - **Pre-vote.** Before an election, a proposer asks the acceptors whether they still hear the leader. This decides
@@ -38,7 +49,8 @@
 //! - **Reads need no slot.** As with Raft's ReadIndex, the leader names its next slot, a majority of acceptors confirms
 //!   its ballot, and the replica responds once it has executed all earlier slots.
 //!
-//! `docs/internals/protocols.md` has the safety arguments for the last three, and the one case that they do not cover.
+//! `docs/internals/protocols.md` has the safety arguments for reconfiguration, lost disks and reads, and the one case
+//! that they do not cover.
 //!
 //! # Memory bounds
 //! These hold even if a minority of each role is down forever:
@@ -131,7 +143,8 @@ anabranch::protocol! {
     message phase1b(ballot: Ballot, by: acceptor, floor: u64, votes: u64) to proposer;
     // One earlier vote: the acceptor accepted `value` for `slot` in the ballot `voted`.
     message old_vote(ballot: Ballot, by: acceptor, slot: u64, voted: Ballot, value: Value) to proposer;
-    // Asks whether the acceptor still holds its promise. `round` numbers these checks; it is not a ballot's round.
+    // Asks whether the acceptor still holds its promise. `round` identifies the check: it is the number of complete
+    // promises that the proposer has, and so at least 1. It is unrelated to a ballot's round.
     message recheck_promise(ballot: Ballot, round: u64) to acceptor;
     // The promise still holds. With `round` 0, this is instead the response to `probe`.
     message promise_held(ballot: Ballot, round: u64, by: acceptor) to proposer;
@@ -271,6 +284,7 @@ anabranch::protocol! {
             stale(b, slot) @ b.2 <~;
             preempted(top) @ b.2 <~;
         }
+        // Respond for a lower ballot too: the resent `phase2a` then gets `stale`, which ends the retries.
         polled(b, slot, me) @ b.2 <~ poll(b, slot), promised(top), if b <= top;
 
         // --- Log truncation ---
@@ -290,7 +304,8 @@ anabranch::protocol! {
         var latest_heartbeat(beat: Max<Beat>);
         var heartbeats_sent(n: u64) = 0;
         // `following`: the latest heartbeat is from the highest ballot. `awaiting_heartbeat`: that ballot has sent none
-        // yet.
+        // yet. At the first start, both variables hold the default ballot. So the proposer is `following` a leader that
+        // does not exist, and `election_timer` starts the first election.
         view following(beat) <= latest_heartbeat(beat), top(t), if beat.0 == t;
         view awaiting_heartbeat(t) <= latest_heartbeat(beat), top(t), if beat.0 != t;
         // Lengthen the election timeout if a live leader is replaced before its first `progress_check`. Load is then
@@ -338,6 +353,7 @@ anabranch::protocol! {
         view voting_acceptor(who: acceptor);
         voting_acceptor(a) <= members(m), for a in m.1;
         // `may_campaign`: the pre-vote succeeded, and is not outdated. `start_election(t)`: start a ballot above `t`.
+        // A pre-vote is outdated if a later heartbeat or a higher ballot has arrived since it began.
         event may_campaign(t, beat) <= new pre_vote_won(since), old top(t), latest_heartbeat(beat),
             if since == beat.max((t, 0));
         event start_election(t) <= may_campaign(t, beat), if beat.0 == t;
@@ -369,7 +385,9 @@ anabranch::protocol! {
         start_election(t) <= heartbeat_timer(b), members(m), if b.0 < m.0, old top(t);
 
         // --- Phase 1: prepare ---
-        // Start one ballot, however many reasons there are, and send one `phase1a` to each voting acceptor.
+        // Start one ballot, however many reasons there are, and send one `phase1a` to each voting acceptor. Wait
+        // until a replica has reported a configuration, and until it is at least as new as that of `t`: a ballot of an
+        // older one would be lower than `t`.
         event campaign(max((m.0, t.1 + 1, me, majority(&m.1)))) <= start_election(t), members(m),
             if t.0 <= m.0 && !m.1.is_empty();
         on campaign(b), members(m) {
@@ -396,7 +414,8 @@ anabranch::protocol! {
         // those acceptors whether they still hold the promise. Each further promise starts a new round of this check.
         // The proposer is `leading` once a majority confirms in the same round (`held_count` counts them).
         view promise_quorum(b, n) <= owns_top(b), promise_tally(b, n, _), if n >= b.3;
-        recheck_promise(b, n) @ a <~ new (promise_quorum(b, n), complete_promise(b, a, _));
+        recheck_promise(b, round) @ a <~ new (promise_quorum(b, round), complete_promise(b, a, _));
+        // Rows with round 0 are responses to `probe`. They do not count here; only reconfiguration reads them.
         table held_promises(ballot: Ballot, round: u64, by: acceptor);
         held_promises(b, n, a) <= promise_held(b, n, a), owns_top(b);
         view held_count(b, n => count(a)) <= held_promises(b, n, a), if n > 0;
@@ -470,7 +489,7 @@ anabranch::protocol! {
         // new phase 1 will find the value. Or the leader cannot reach the replicas, or a majority of acceptors.
         // So it steps down: it stops its heartbeats, and lets other proposers try first.
         timer progress_check(b: Ballot) every delay * 8 while leading(b), timeout(delay);
-        // The floor and the next free slot at the previous check.
+        // The floor and the next free slot at the previous check. `previous_check(b, ..)` holds once `b` has had one.
         var previous_check(ballot: Ballot, floor: u64, next: u64) = (Ballot::default(), 0, 0);
         previous_check(b, low, n) <+ progress_check(b), known_floor(low), next_slot(b, n);
         // The replicas that reported since the last check. If clients only read, no slots are outstanding, and missing
@@ -495,9 +514,9 @@ anabranch::protocol! {
         stepped_down(b) <+ step_down(b);
         // Run for election again if no other proposer takes over.
         timer reelection_timer(b: Ballot) after delay * 2 while stepped_down(b), timeout(delay);
-        // `stalled_floor` is the floor at which progress stopped. It outlives the ballot, since the next leader may do
-        // no better. It is cleared once a ballot has lasted for three check intervals, and so has passed at least two
-        // checks.
+        // For the alarm only: `stalled_floor` is the floor at which progress stopped. It outlives the ballot, since the
+        // next leader may do no better. It is cleared once a ballot has lasted for three check intervals, and so has
+        // passed at least two checks.
         table stalled_floor(=> floor: u64);
         stalled_floor(low) <+ floor_stuck(_, low);
         timer stable_ballot_timer(b: Ballot) after delay * 24 while top(b), stalled_floor(_), timeout(delay);
@@ -531,14 +550,14 @@ anabranch::protocol! {
             redirect submit(req, b.2) <~;
             forward(req, c) @ b.2 <~;                // the client may be unable to reach the leader
             waiting(req, _) <-;
-            forwarded_to(b.2, n) <+ max_executed(n);
+            forwarded_to(b.2, n) <+ max_executed(n); // starts `forward_timeout`, below
         }
 
         // --- Replacing a leader that receives no commands ---
         // A leader's heartbeats may arrive although large commands do not reach it. So a proposer that has forwarded
         // commands (`forwarded_to`) watches the highest progress of any replica (`max_executed`). If that does not move
         // for six timeouts, it marks the leader as unresponsive, and runs for election at the next report without
-        // progress.
+        // progress. It skips the pre-vote, which would fail while the acceptors hear the leader.
         var max_executed(slot: Max<u64>);
         max_executed(n) <= progress_report(_, n, _);
         view current_leader(t.2) <= top(t);          // the leader; its further ballots do not restart the timer
@@ -562,7 +581,7 @@ anabranch::protocol! {
         on slot_offset(i, req), next_slot(b, n) {
             propose(b, n + i, Ok((req, c))) <= submit(req, c), !large_in_flight(req, b, _);
             propose(b, n + i, v) <= to_propose(req, v), !large_in_flight(req, b, _);
-            // A no-op, so that a forwarding proposer sees progress.
+            // A retry of a large command fills its slot with a no-op, so that a forwarding proposer sees progress.
             propose(b, n + i, Err(None)) <= large_in_flight(req, b, _);
         }
         // `large_in_flight` tracks commands above `long_bytes` until the floor passes their slots. A retry of such a
@@ -580,6 +599,7 @@ anabranch::protocol! {
         // --- Reconfiguration ---
         // `change_requests` queues the `membership` requests, and `current_change` is the one in progress. It advances
         // by one acceptor and one replica at a time. Each step waits until the previous configuration is active.
+        // In these rules, a request adds the acceptors `a` and the replicas `r` if `c` (`count`), or else removes them.
         table change_requests(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
         // The request may name only member slots that the deployment has.
         event valid_change(req) <= membership(req, a, r, _),
@@ -590,7 +610,8 @@ anabranch::protocol! {
         change_requests(req, a, r, c) <= membership(req, a, r, c), valid_change(req);
         view current_change(min(req)) <= change_requests(req, ..);
         // The live nodes: acceptors that responded to the last probe (`live_acceptors`), and replicas that reported
-        // (`live_replicas`).
+        // since this request became the current one (`live_replicas`). `responsive` and `recent_reporters` are similar,
+        // but restart at each `progress_check`.
         view live_acceptors(b, collect(a)) <= held_promises(b, 0, a);
         table live_reporters(by: replica);
         live_reporters(r) <= progress_report(r, ..);
@@ -600,17 +621,19 @@ anabranch::protocol! {
             live_reporters(_) <-;
         }
         timer change_timer(req: Req) every 100ms while current_change(req);
-        // `to` is the configuration after the next step. `too_few`: it would have fewer than `fewest` members in a
-        // role.
-        on change_timer(req), change_requests(req, a, r, c), serving(b), members(m), newest_members(n),
-            if m.0 == b.0 && n.0 <= m.0, let to = (m.0, next_members(&m.1, &a, c), next_members(&m.2, &r, c)),
+        // `to` has the members after the next step, under the first slot of the configuration that it replaces (see
+        // `Value`). So `to == m` means that the request is complete. `too_few`: the step would leave fewer than
+        // `fewest` members in a role.
+        on change_timer(req), change_requests(req, a, r, c), serving(b), members(m), newest_members(newest),
+            if m.0 == b.0 && newest.0 <= m.0,
+            let to = (m.0, next_members(&m.1, &a, c), next_members(&m.2, &r, c)),
             let too_few = to.1.len() < m.1.len().min(fewest as usize)
             || to.2.len() < m.2.len().min(fewest as usize) {
             // Propose it only if a majority of its members has just responded. Otherwise no ballot might ever lead
             // again.
-            to_propose(req, Err(Some(to))) <= live_acceptors(b, all), live_replicas(rs),
+            to_propose(req, Err(Some(to))) <= live_acceptors(b, acceptors_up), live_replicas(replicas_up),
                 if to != m && !too_few,
-                if stays_available(&m.1, &to.1, &all) && stays_available(&m.2, &to.2, &rs);
+                if stays_available(&m.1, &to.1, &acceptors_up) && stays_available(&m.2, &to.2, &replicas_up);
             held_promises(b, 0, _) <-;
             probe(b, low) @ x <~ known_floor(low), for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
@@ -674,6 +697,8 @@ anabranch::protocol! {
 
         // --- Phase 2: propose and count votes ---
         // Each proposal is independent. It stays in `open`, under its ballot and slot, until it is chosen or rejected.
+        // It goes to all acceptors, and every vote counts: only those of the ballot's configuration ever promise the
+        // ballot, so only they can vote.
         table open(ballot: Ballot, slot: u64 => value: Value);
         table accepts(ballot: Ballot, slot: u64, by: acceptor);
         timer resend_timer(b: Ballot, slot: u64) every 200ms..2s while open(b, slot, _);
@@ -711,7 +736,8 @@ anabranch::protocol! {
     at replica {
         // --- Execution ---
         // The state machine executes slots in order, and `kv.next` is its first unexecuted slot. Its input `taken` is
-        // the slot's command, or `None` for a no-op or a reconfiguration. `Sessions` deduplicates retries.
+        // the slot's command, or `None` for a no-op or a reconfiguration. `Sessions` deduplicates retries
+        // (see `docs/modules.md`).
         durable replicated machine kv(slot: u64, taken: Option<(Req, Command)>)
             -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
         // Recent chosen values, for lagging peers. The table is volatile, since the state machine already writes each
@@ -749,14 +775,14 @@ anabranch::protocol! {
         // a peer has already executed, and later catches up from that peer.
         view log_over_double(bytes) <= log_bytes(bytes), if bytes / 2 > keep_bytes;
         timer overload_check every election_timeout * 20 while log_over_double(_), !receiving_snapshot(_);
-        var previous_log_bytes(bytes: u64) = u64::MAX;
+        var previous_log_bytes(bytes: u64) = u64::MAX; // `u64::MAX`: there is no earlier check to compare with
         previous_log_bytes(bytes) <+ overload_check(), old log_over_double(bytes);
         previous_log_bytes(u64::MAX) <+ progress_timer(), !old log_over_double(_);
         previous_log_bytes(u64::MAX) <+ progress_timer(), old receiving_snapshot(_), !overload_check();
         event overloaded(max(n)) <= overload_check(), old log_over_double(bytes), previous_log_bytes(before),
             if bytes > before, peer_progress(_, n);
-        log(slot, _) <- overloaded(done), kv.next(n), log(slot, _),
-            if slot >= n + at_once.max(1) && slot < done;
+        log(slot, _) <- overloaded(peer_upto), kv.next(n), log(slot, _),
+            if slot >= n + at_once.max(1) && slot < peer_upto;
 
         // --- Executing reconfigurations ---
         // `members` is the `latest` executed configuration, or else the initial one from the parameters. If several
@@ -767,6 +793,8 @@ anabranch::protocol! {
                 (0, (0..acceptors.min(acceptor.len())).map(|i| acceptor.at(i)).collect(),
                 (0..replicas.min(replica.len())).map(|i| replica.at(i)).collect())
             }) <= latest(m);
+        // `of` is the first slot of the configuration that a change replaces. The change is ignored if an earlier tick
+        // has replaced that one, and `min` picks the first of this tick. The new configuration starts at `slot + 1`.
         event executed_change(of: u64 => to: Members);
         executed_change(of, min((slot + 1, a, r))) <= kv.done(slot, None), changes(slot, to),
             let (of, a, r) = to, old members(m), if of >= m.0;
@@ -837,6 +865,7 @@ anabranch::protocol! {
         table sent_upto(to: replica, upto: u64);
         event already_sent(r, from) <= fetch(r, from), sent_upto(r, upto), if from < upto;
         peer_progress(r, from) <= fetch(r, from);
+        // `at` is the peer's progress, so each advance restarts the timer.
         timer peer_idle_timer(to: replica, at: u64) every election_timeout * 8 while sent_upto(to, _),
             peer_progress(to, at);
         sent_upto(r, _) <- peer_idle_timer(r, _);
@@ -844,6 +873,8 @@ anabranch::protocol! {
         on fetch(r, from), kv.next(n), if from < n, let end = n.min(from.saturating_add(20_000)) {
             chosen(slot, v) @ r <~ !already_sent(r, from), for slot in from..end, log(slot, v);
             sent_upto(r, end) <+ !already_sent(r, from);
+            // The slots are trimmed, so offer a snapshot. Its length is not known yet. Claiming 1 byte makes the offer
+            // an incomplete transfer, so the peer acknowledges it and stops asking other replicas.
             snapshot_chunk((me, n, 1), 0, Bytes::new(), m) @ r <~ !log(from, _), members(m);
         }
 
@@ -884,18 +915,21 @@ anabranch::protocol! {
         timer receive_timeout(received: u64) after 5s while receiving_snapshot(received);
         incoming_snapshot(SnapshotId::default(), 0) <+ receive_timeout(_), !next_chunk(_);
         // `usable_chunk`: a chunk that starts a transfer, or continues the current one. Of several snapshots, the last
-        // to start wins. Of several offers, the first wins.
+        // to start wins. Of several offers, the first wins: an offer (an empty chunk) is usable only if the `current`
+        // transfer is complete, or covers no unexecuted slot.
         event usable_chunk(of, at, bytes, m) <= snapshot_chunk(of, at, bytes, m),
-            old incoming_snapshot(now, received), kv.next(next),
-            if of.1 > next && (at == 0 || now == of && at == received),
-            if !bytes.is_empty() || received == now.2 || now.1 <= next;
-        table early_chunks(of: SnapshotId, at: u64 => piece: (Bytes, Members)); // chunks that arrived early
+            old incoming_snapshot(current, received), kv.next(next),
+            if of.1 > next && (at == 0 || current == of && at == received),
+            if !bytes.is_empty() || received == current.2 || current.1 <= next;
+        table early_chunks(of: SnapshotId, at: u64 => piece: (Bytes, Members)); // arrived out of order
         early_chunks(of, at, max((bytes, m))) <+ snapshot_chunk(of, at, bytes, m),
             old incoming_snapshot(of, received), if at > received;
+        // After each chunk, continue with its successor if that has already arrived.
         usable_chunk(of, received, bytes, m) <= load_chunk(..), old incoming_snapshot(of, received),
             early_chunks(of, received, (bytes, m));
         early_chunks(..) <- progress_timer(), !receiving_snapshot(_);
-        // Load one chunk per tick.
+        // Load one chunk per tick. `p` is (snapshot id, byte offset, bytes, members), so `p.0.0` is the sender and
+        // `p.0.2` the snapshot's length.
         event next_chunk(max((of, at, bytes, m))) <= usable_chunk(of, at, bytes, m);
         on next_chunk(p), let end = p.1 + p.2.len() as u64 {
             early_chunks(of, at, _) <- early_chunks(of, at, _), if p.1 == 0 || at < end;
@@ -955,6 +989,7 @@ anabranch::protocol! {
             batched_reads(id, req, _) <-;
             read_index(id, _) <-;
         }
+        // `kv.answer` also carries the responses to `submit` that `omitted_response` asked for. Those are not reads.
         reply read(req, out) <~ kv.answer(_, Some((req, out))), !omitted_response(req, _);
         refuse read(req, String::from("this command may change something: submit it")) <~
             kv.answer(Some((req, _)), None), !omitted_response(req, _);

@@ -1,11 +1,13 @@
 //! MultiPaxos over a user-defined state machine.
 
+// `build.rs` wraps the rules of each protocol in a macro, such as `__multi_paxos!`, which `replicate!` calls.
 include!(concat!(env!("OUT_DIR"), "/templates.rs"));
 
 /// Defines a module with MultiPaxos over your own state machine.
 ///
 /// `replicate!(pub mod stack = Stack);` gives the protocol `stack`, with `stack::protocol()` and `stack::Client`.
-/// With `, scaled` after the type it gives the decoupled protocol instead.
+/// With `, scaled` after the type it gives the rules of `multi_paxos_scaled` instead, in which phase 2 runs on proxy
+/// leaders and acceptors that are partitioned by slot.
 ///
 /// With `, sharded` it gives independent groups, each with a state machine of its own. Commands are routed by
 /// [`Machine::key`](anabranch::core::machine::Machine::key), which the state machine must then implement: a command
