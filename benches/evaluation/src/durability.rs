@@ -36,7 +36,8 @@ pub fn two_pc(context: &mut Context<'_>) -> Result<()> {
             let deployment = Deployment::local(two_pc::protocol(), &[1, 3]);
             let mut deployment = deployment.durable_in(&data.path().join(name));
             configure(&mut deployment, durability, delay_ms);
-            launch(&format!("{name}, {delay_ms} ms"), deployment, true)
+            let aborts = true;
+            launch(&format!("{name}, {delay_ms} ms"), deployment, aborts)
         };
         let mut targets = MODES.map(start).into_iter().collect::<Result<Vec<_>>>()?;
         let report = measure(context, &mut targets, &CLIENTS)?;

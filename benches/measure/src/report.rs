@@ -1,4 +1,6 @@
 //! Figures of runs, medians over rounds, ratios between targets, as text and as JSON.
+//!
+//! A *target* is a system under measurement. A *round* runs each target once with a given number of clients.
 
 use super::process::Usage;
 use super::recorder::Recorder;
@@ -57,7 +59,7 @@ pub(crate) struct NodeFigures {
     pub pid: u32,
     /// CPU time in microseconds.
     pub cpu_us: f64,
-    /// Part of it in user mode (apportioned by 10 ms ticks).
+    /// Part of it in user mode (apportioned by the kernel's 10 ms clock ticks).
     pub(crate) user_us: f64,
     /// Part of it in the kernel.
     pub(crate) system_us: f64,

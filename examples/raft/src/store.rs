@@ -50,6 +50,7 @@ impl Machine for Store {
         }
     }
 
+    /// A sharded deployment routes each command by this key.
     fn key(command: &Command) -> Option<Bytes> {
         let (Command::Get(key)
         | Command::Put(key, _)
@@ -58,18 +59,19 @@ impl Machine for Store {
         Some(key.clone())
     }
 
+    /// Drops the keys of other shards, after `anabranch rescale` has cloned this shard.
     fn retain(&mut self, owns: impl Fn(&[u8]) -> bool) {
         self.0.retain(|key, _| owns(key));
     }
 
     fn save(&self) -> Bytes {
-        let mut image = Vec::new();
-        self.0.iter().map(|(k, v)| (k.clone(), v.clone())).collect::<Vec<_>>().encode(&mut image);
-        image.into()
+        let mut snapshot = Vec::new();
+        self.0.iter().map(|(k, v)| (k.clone(), v.clone())).collect::<Vec<_>>().encode(&mut snapshot);
+        snapshot.into()
     }
 
-    fn load(image: &[u8]) -> Option<Store> {
-        let mut input = Reader::new(image);
+    fn load(snapshot: &[u8]) -> Option<Store> {
+        let mut input = Reader::new(snapshot);
         let entries = Vec::<(Bytes, Bytes)>::decode(&mut input).ok()?;
         input.rest().is_empty().then(|| Store(entries.into_iter().collect()))
     }

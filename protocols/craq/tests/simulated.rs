@@ -63,6 +63,7 @@ fn workload(protocol: &'static dyn Protocol) -> Workload {
     Workload::of(protocol, tester(protocol).unwrap().layout, puts_and_gets())
 }
 
+/// Options for `seeds` runs under all faults. Every 30th run is also compared with the reference interpreter.
 fn options(seeds: u64) -> Options {
     let shape = Shape { clients: 8, requests: 80, faults: Faults::all(), ..Shape::default() };
     Options { seeds, threads: 2, compare: 30, shape, ..Options::default() }
@@ -78,7 +79,8 @@ fn it_is_linearizable_under_all_faults() {
     assert!(report.compared > 0);
 }
 
-/// Runs storms with lost disks. Responses are not required, since the only up-to-date server may lose its disk.
+/// Runs storms (all faults, plus held messages) with lost disks. Responses are not required, since the only up-to-date
+/// server may lose its disk.
 fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
     let shape = Shape { faults: Faults::storm().with(Kind::Replace, 1.0), ..options.shape.clone() };
     let new_tester = || {
@@ -92,7 +94,7 @@ fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
 
 /// Delays the tail's responses while the head loses its disk, so that they reach its next incarnation. Storms almost
 /// never generate this.
-fn late_answers(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Violation)> {
+fn run_with_late_responses(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Violation)> {
     let tester = tester(protocol).unwrap();
     let shape = Shape { clients: 12, requests: 180, faults: Faults::none(), ..Shape::default() };
     let mut plan = tester.plan(&shape, &workload(protocol), seed);
@@ -100,6 +102,7 @@ fn late_answers(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Vio
         ask.think_us = if at == 0 { 1_000_000 } else { 1_000 };
     }
     (plan.vary.uneven, plan.vary.speculates, plan.vary.beat_us) = (false, false, 0);
+    // Node 0 is the keeper, node 1 the head and node 3 the tail.
     let hold =
         FaultKind::Hold { message: "version_response".into(), from: vec![3], to: vec![1], for_us: 110_000 };
     plan.faults = vec![
@@ -113,9 +116,11 @@ fn late_answers(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Vio
 #[test]
 fn a_read_from_an_empty_disk_is_noticed() {
     let _alone = inject(Bug::Replaced);
-    let (plan, violation) =
-        (0..20).find_map(|seed| late_answers(rules::craq::protocol(), seed)).expect("it is noticed");
+    let (plan, violation) = (0..20)
+        .find_map(|seed| run_with_late_responses(rules::craq::protocol(), seed))
+        .expect("it is noticed");
     assert_eq!(violation.property, "linearizable", "{violation}");
+    // A saved counterexample must be rejected if it names a message that the protocol does not have.
     let text = Counterexample::new(&tester(rules::craq::protocol()).unwrap(), &plan, &violation).text();
     let names =
         rules::craq::protocol().messages.clone().into_iter().map(|message| format!("{:?}", message.name));
@@ -123,7 +128,8 @@ fn a_read_from_an_empty_disk_is_noticed() {
     let renamed = rerun(rules::craq::protocol(), &[], &text).map(drop);
     assert!(renamed.unwrap_err().to_string().contains("has no message `other`"));
     assert_eq!(
-        late_answers(anabranch_protocols::craq::craq::protocol(), plan.seed).map(|(_, wrong)| wrong),
+        run_with_late_responses(anabranch_protocols::craq::craq::protocol(), plan.seed)
+            .map(|(_, wrong)| wrong),
         None
     );
 }
@@ -172,6 +178,7 @@ fn assert_detected(bug: Bug) {
     let failure = report.failure.unwrap_or_else(|| panic!("{bug:?} got away: {events} events"));
     println!("{bug:?}, {events} events: {failure}");
     let (_, violation) = failure.smallest();
+    // `forked` is an invariant in the rules. `broken` is an error that halts a node, such as a key conflict.
     assert!(["linearizable", "forked", "broken"].contains(&&*violation.property), "{bug:?}: {violation}");
 }
 

@@ -108,10 +108,10 @@ fn a_graceful_stop_responds_to_accepted_requests() {
     assert_eq!(done.len(), 10_000, "each request had an end");
 }
 
-/// Panics on request, which ends its node.
+/// Panics on the request `die`, which crashes its node.
 #[derive(Clone)]
-struct Mortal;
-impl Behaviour for Mortal {
+struct Crashing;
+impl Behaviour for Crashing {
     fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
         assert!(args != b"die", "it was told to");
         cx.reply(req, b"here");
@@ -120,12 +120,12 @@ impl Behaviour for Mortal {
 }
 
 #[test]
-fn a_tended_node_is_started_again_whenever_it_ends() {
-    let protocol = Mock::new(Mortal, &["server"]).shared();
+fn a_supervised_node_is_restarted_after_each_crash() {
+    let protocol = Mock::new(Crashing, &["server"]).shared();
     let cluster = cluster(&protocol, &[1]);
     let options = LoadOptions { timeout: Duration::from_secs(30), ..LoadOptions::default() };
     let mut client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), options).expect("connect");
-    let tended = cluster.supervised().expect("a thread");
+    let supervisor = cluster.supervised().expect("a thread");
     let mut ask = |text: &[u8]| {
         let mut done = Vec::new();
         client.submit(ASK, text, None, 0);
@@ -138,5 +138,5 @@ fn a_tended_node_is_started_again_whenever_it_ends() {
         assert!(ask(b"die").is_err());
         while ask(b"there?").is_err() {}
     }
-    drop(tended);
+    drop(supervisor);
 }

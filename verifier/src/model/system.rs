@@ -29,7 +29,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 /// Makes a node's engine.
-type Maker = Arc<dyn Fn(&Setup) -> Box<dyn Engine>>;
+type EngineFactory = Arc<dyn Fn(&Setup) -> Box<dyn Engine>>;
 
 /// A protocol in a layout, ready to run.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub struct System {
     pub layout: Arc<Layout>,
     /// All parameters.
     pub params: BTreeMap<String, Value>,
-    maker: Maker,
+    maker: EngineFactory,
     /// The location of each rule in the user's file, if the rules were compiled.
     pub places: Vec<String>,
     /// Column schemas, by the text of their type. Descriptions of runs use them to name structs and fields.
@@ -255,15 +255,16 @@ impl System {
     /// Runs any protocol in plain rules ([`plain`]) on the plan executor, without compiling anything. The Rust items
     /// that its rules use are interpreted, or treated as uninterpreted functions ([`crate::eval::symbol`]).
     ///
-    /// `given` overrides the defaults of parameters.
+    /// `interpretation` numbers the meaning that the uninterpreted functions get. `given` overrides the defaults of
+    /// parameters.
     pub fn with_symbols(
         protocol: Arc<Protocol>,
         items: &Items,
-        reading: u64,
+        interpretation: u64,
         layout: Layout,
         given: &BTreeMap<String, Value>,
     ) -> System {
-        let closed = Closed::with_symbols(&protocol, items, reading);
+        let closed = Closed::with_symbols(&protocol, items, interpretation);
         let known = closed.defaults();
         let usual = protocol.params.iter().filter(|p| !known.contains_key(&p.name));
         let usual = usual.map(|p| (p.name.clone(), crate::eval::closed::usual(&p.ty, &protocol)));
@@ -285,22 +286,24 @@ impl System {
     pub(crate) fn executed(self, has_few_random_values: bool) -> System {
         let protocol = self.protocol.clone();
         // A tick's facts are needed only to count derivations of messages, complete calls, or compare effects.
-        let is_observed = |role| self.repeats(role) || self.has_effects(role);
-        let lean: Vec<bool> = (0..protocol.roles.len()).map(|r| !is_observed(RoleId(r as u32))).collect();
+        let is_observed = |role| self.may_send_duplicates(role) || self.has_effects(role);
+        let omits_facts: Vec<bool> =
+            (0..protocol.roles.len()).map(|r| !is_observed(RoleId(r as u32))).collect();
         // Each role is planned once: a search makes many engines.
         let plans: Vec<Arc<RolePlan>> =
             (0..protocol.roles.len()).map(|role| lower(&protocol, RoleId(role as u32)).into()).collect();
         let fired: Fired = protocol.rules.iter().map(|_| AtomicBool::new(false)).collect();
         let (leaves, params, noted) = (self.leaves.clone(), self.params.clone(), fired.clone());
-        let maker: Maker = Arc::new(move |setup| {
+        let maker: EngineFactory = Arc::new(move |setup| {
             let plan = plans[usize::from(setup.position.role)].clone();
             let mut exec = Exec::with_plan(protocol.clone(), plan, leaves.clone(), setup, &params);
             exec.has_few_random_values = has_few_random_values;
-            Box::new(exec.note(noted.clone(), lean[usize::from(setup.position.role)]))
+            Box::new(exec.note(noted.clone(), omits_facts[usize::from(setup.position.role)]))
         });
         System { maker, fired: Some(fired), ..self }
     }
 
+    /// Builds a system whose expressions `closed` evaluates, on the executor if `planned`, or else on the interpreter.
     fn evaluated(
         protocol: Arc<Protocol>,
         closed: Closed,
@@ -317,11 +320,11 @@ impl System {
         let results: Results = Arc::new(move |(rel, column), call, variant| {
             closed.result(&rules.relation(rel).columns[column].ty, &rules, call, variant)
         });
-        let (rules, thunks, defaults) = (protocol.clone(), leaves.clone(), params.clone());
-        let maker: Maker = if planned {
-            Arc::new(move |s| Box::new(Exec::new(rules.clone(), thunks.clone(), s, &defaults)))
+        let (rules, evaluator, defaults) = (protocol.clone(), leaves.clone(), params.clone());
+        let maker: EngineFactory = if planned {
+            Arc::new(move |s| Box::new(Exec::new(rules.clone(), evaluator.clone(), s, &defaults)))
         } else {
-            Arc::new(move |s| Box::new(Interp::new(rules.clone(), thunks.clone(), s, &defaults)))
+            Arc::new(move |s| Box::new(Interp::new(rules.clone(), evaluator.clone(), s, &defaults)))
         };
         let repeated = Arc::default();
         System {
@@ -367,7 +370,7 @@ impl System {
         let unknown = |rule: &Rule| AtomicBool::new(matches!(rule.head, Head::Now { .. }));
         let fired: Fired = protocol.rules.iter().map(unknown).collect();
         let (rules, noted) = (protocol.clone(), fired.clone());
-        let maker: Maker =
+        let maker: EngineFactory =
             Arc::new(move |s| Box::new(Compiled::new(rules.clone(), descriptor, s).note(noted.clone())));
         let leaves = Arc::new(Thunks(descriptor));
         let (layout, repeated) = (Arc::new(layout), Arc::default());
@@ -420,10 +423,10 @@ impl System {
         Ok(self)
     }
 
-    /// Makes an arithmetic error halt its node. Comparisons do not use this, since the language defines that case.
+    /// Makes an arithmetic error halt its node. Equivalence checks do not use this, since the language defines that case.
     pub(crate) fn halting_on_arithmetic_errors(self) -> System {
         let maker = self.maker.clone();
-        let maker: Maker = Arc::new(move |setup| {
+        let maker: EngineFactory = Arc::new(move |setup| {
             let mut engine = maker(setup);
             engine.insist();
             engine
@@ -461,7 +464,7 @@ impl System {
     }
 
     /// Whether a role may derive the same message several times in a tick.
-    fn repeats(&self, role: RoleId) -> bool {
+    fn may_send_duplicates(&self, role: RoleId) -> bool {
         let repeats =
             |rule: &Rule| matches!(&rule.head, Head::Send { rel, .. } if self.repeated().contains(rel));
         self.protocol.rules_of(role).any(|(_, rule)| repeats(rule))
@@ -475,7 +478,7 @@ impl System {
             ..Setup::first(self.layout.clone(), position)
         };
         let engine = (self.maker)(&setup);
-        if !self.repeats(RoleId(u32::from(position.role))) {
+        if !self.may_send_duplicates(RoleId(u32::from(position.role))) {
             return engine;
         }
         let like = Interp::new(self.protocol.clone(), self.leaves.clone(), &setup, &self.params);
@@ -572,7 +575,7 @@ impl System {
         Req { session: self.session(client), number: u64::from(attempt) + 1 }
     }
 
-    /// Resolves a call to its receiving node and its interned fact.
+    /// Resolves a call to the index of its receiving node and the number of its interned fact.
     pub(crate) fn call(
         &self,
         client: usize,

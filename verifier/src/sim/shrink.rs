@@ -1,6 +1,6 @@
-//! Shrinks a failing run: removes requests, faults, nodes and then variation, as long as the same property fails. It
-//! tries to remove halves first, then smaller parts (delta debugging: Zeller, Hildebrandt, *Simplifying and isolating
-//! failure-inducing input*, IEEE TSE 28(2), 2002).
+//! Shrinks a failing run: removes requests, faults, nodes and then sources of nondeterminism ([`Vary`]), as long as the
+//! same property fails. It tries to remove halves first, then smaller parts (delta debugging: Zeller, Hildebrandt,
+//! *Simplifying and isolating failure-inducing input*, IEEE TSE 28(2), 2002).
 //!
 //! A smaller run gets different delays, so each candidate is tried with several seeds, and with its faults shifted in
 //! time.
@@ -45,7 +45,7 @@ const SLACK: u64 = 500;
 
 /// The number of rows passed to properties that cost as much as one event. A candidate's properties are evaluated after
 /// each macro-step, which dominates the time if tables are large.
-const ROWS: u64 = 8;
+const ROWS_PER_EVENT: u64 = 8;
 
 /// The number of extra seeds per candidate in each phase: few at first, and more once those stop helping.
 const OTHER_SEEDS: [u64; 4] = [2, 12, 60, 240];
@@ -83,26 +83,26 @@ pub fn shrink(
     let mut search =
         Search { tester, property, best, runs: 0, left: budget, seeds: 0, began, budget, smaller };
     // Rerun with properties evaluated after every macro-step. That may find this violation, or another one, earlier.
-    let close = search.closely(plan, outcome.events + SLACK);
+    let close = search.run_candidate(plan, outcome.events + SLACK);
     if close.violation.is_some() {
         search.best = Shrunk::of(plan.clone(), &close);
         search.property = search.best.violation.property.clone();
     }
-    search.cut_off();
-    // Try without duplicates first: counting derivations costs more than everything else.
+    search.drop_late_faults();
+    // Try without duplicate messages first: counting derivations costs more than everything else.
     let mut plan = search.best.plan.clone();
     if std::mem::replace(&mut plan.vary.repeats, false) {
         search.seeds = OTHER_SEEDS[0];
-        search.try_any(&plan);
+        search.try_seeds(&plan);
     }
     for seeds in OTHER_SEEDS {
         search.seeds = seeds;
         search.converge();
-        if search.gathered() {
+        if search.try_synchronized_clients() {
             search.converge();
         }
     }
-    search.count();
+    search.record_cost();
     search.best
 }
 
@@ -126,14 +126,14 @@ impl Search<'_> {
     fn converge(&mut self) {
         loop {
             let before = self.size();
-            self.cut_off();
-            self.sooner();
+            self.drop_late_faults();
+            self.compress_time();
             self.fewer_clients();
             self.fewer_kinds();
             self.fewer_requests();
             self.fewer_faults();
             self.fewer_nodes();
-            self.plainer();
+            self.simplify();
             if self.size() >= before || self.left == 0 {
                 return;
             }
@@ -151,14 +151,15 @@ impl Search<'_> {
         (10 * (plan.requests() + plan.faults.len() + nodes) + varying, self.best.messages)
     }
 
-    /// Runs a plan for at most `events` events, and charges the budget.
-    fn closely(&mut self, plan: &Plan, events: u64) -> Outcome {
+    /// Runs a plan for at most `events` events, with properties evaluated after every macro-step, and charges the budget.
+    /// If the failure is a difference from the interpreter, runs the whole plan against the interpreter instead.
+    fn run_candidate(&mut self, plan: &Plan, events: u64) -> Outcome {
         let outcome = match self.property == super::shadow::INTERPRETER {
             true => self.tester.run_compared(plan),
             false => self.tester.run_closely_for(plan, events.min(self.left)),
         };
         self.runs += 1;
-        self.left -= (outcome.events + outcome.checking_cost / ROWS).min(self.left);
+        self.left -= (outcome.events + outcome.checking_cost / ROWS_PER_EVENT).min(self.left);
         outcome
     }
 
@@ -167,25 +168,25 @@ impl Search<'_> {
         if self.left == 0 || !self.tester.allows(&plan.layout) {
             return false;
         }
-        let outcome = self.closely(&plan, self.best.events + self.best.events / 4 + SLACK);
+        let outcome = self.run_candidate(&plan, self.best.events + self.best.events / 4 + SLACK);
         let fails = outcome.violation.as_ref().is_some_and(|v| v.property == self.property);
         if fails {
             self.best = Shrunk::of(plan, &outcome);
-            self.count();
+            self.record_cost();
             (self.smaller)(&self.best);
         }
         fails
     }
 
     /// Records the cost of shrinking so far.
-    fn count(&mut self) {
+    fn record_cost(&mut self) {
         self.best.runs = self.runs;
         self.best.work = self.budget - self.left;
         self.best.took = self.began.elapsed();
     }
 
     /// Like `try_one`, with several seeds. Every second attempt also shifts the faults in time.
-    fn try_any(&mut self, plan: &Plan) -> bool {
+    fn try_seeds(&mut self, plan: &Plan) -> bool {
         (0..=self.seeds).any(|n| {
             let mut plan = Plan { seed: plan.seed + n, ..plan.clone() };
             if n % 2 == 1 {
@@ -201,14 +202,14 @@ impl Search<'_> {
     }
 
     /// Tries to compress the run in time.
-    fn sooner(&mut self) {
+    fn compress_time(&mut self) {
         for _ in 0..3 {
             let mut plan = self.best.plan.clone();
             plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us /= 4);
             plan.faults.iter_mut().for_each(|fault| fault.at_us /= 4);
             plan.vary.beat_us = (plan.vary.beat_us / 4).next_multiple_of(1000);
             plan.calm();
-            if !self.try_any(&plan) {
+            if !self.try_seeds(&plan) {
                 return;
             }
         }
@@ -216,18 +217,18 @@ impl Search<'_> {
 
     /// Tries to replace all faults by synchronized clients. A fault may only have delayed requests so that they met in
     /// one tick.
-    fn gathered(&mut self) -> bool {
+    fn try_synchronized_clients(&mut self) -> bool {
         let mut plan = Plan { faults: Vec::new(), ..self.best.plan.clone() };
         plan.calm();
         !self.best.plan.faults.is_empty()
             && [10_000, 1_000_000].into_iter().any(|beat_us| {
                 plan.vary.beat_us = beat_us;
-                self.try_any(&plan)
+                self.try_seeds(&plan)
             })
     }
 
     /// Removes the faults that start after the violation.
-    fn cut_off(&mut self) {
+    fn drop_late_faults(&mut self) {
         let end = self.best.violation.time_us;
         let mut plan = self.best.plan.clone();
         let before = plan.faults.len();
@@ -246,7 +247,7 @@ impl Search<'_> {
         };
         // A run needs at least one client.
         let count = |plan: &Plan| plan.clients.len() - 1;
-        self.parts(count, &|plan, kept| {
+        self.remove_parts(count, &|plan, kept| {
             let last = plan.clients.len() - 1;
             make(plan, &[kept, &[last]].concat())
         });
@@ -259,7 +260,7 @@ impl Search<'_> {
             plan.faults.retain(|fault| fault.kind() != kind);
             if plan.faults.len() < self.best.plan.faults.len() {
                 plan.calm();
-                self.try_any(&plan);
+                self.try_seeds(&plan);
             }
         }
     }
@@ -271,7 +272,7 @@ impl Search<'_> {
             plan.calm();
             plan
         };
-        self.parts(|plan| plan.faults.len(), &make);
+        self.remove_parts(|plan| plan.faults.len(), &make);
         // A pending crash is cancelled when all faults have ended. Extend it, so that no other fault stays only to
         // delay that.
         let waits =
@@ -287,7 +288,7 @@ impl Search<'_> {
             fewer
         };
         if self.best.plan.faults.iter().any(waits) {
-            self.parts(|plan| plan.faults.len(), &longer);
+            self.remove_parts(|plan| plan.faults.len(), &longer);
         }
     }
 
@@ -310,27 +311,27 @@ impl Search<'_> {
             }
             Plan { clients, ..plan.clone() }
         };
-        self.parts(Plan::requests, &make);
+        self.remove_parts(Plan::requests, &make);
         // Remove clients that have no requests.
         let plan = self.best.plan.clone();
         for client in (0..plan.clients.len()).rev() {
             if self.best.plan.clients[client].is_empty() && self.best.plan.clients.len() > 1 {
                 let place = plan.layout.nodes() + client as u32;
                 let smaller = without_place(&self.best.plan, place);
-                self.try_any(&smaller);
+                self.try_seeds(&smaller);
             }
         }
     }
 
     /// Removes as many parts as possible: half of them at a time, then fewer.
-    fn parts(&mut self, count: fn(&Plan) -> usize, make: &dyn Fn(&Plan, &[usize]) -> Plan) {
+    fn remove_parts(&mut self, count: fn(&Plan) -> usize, make: &dyn Fn(&Plan, &[usize]) -> Plan) {
         let mut size = count(&self.best.plan);
         while size > 0 && self.left > 0 {
             let mut at = 0;
             while at < count(&self.best.plan) {
                 let kept: Vec<usize> =
                     (0..count(&self.best.plan)).filter(|i| !(at..at + size).contains(i)).collect();
-                if !self.try_any(&make(&self.best.plan, &kept)) {
+                if !self.try_seeds(&make(&self.best.plan, &kept)) {
                     at += size;
                 }
             }
@@ -353,15 +354,15 @@ impl Search<'_> {
                 args.all(|arg| plan.layout.has_all(&arg, shapes.roles()).is_ok())
             };
             let mut fewest = smaller[1..].iter().rev().filter(is_whole);
-            let _ = fewest.any(|plan| self.left > 0 && self.try_any(plan));
+            let _ = fewest.any(|plan| self.left > 0 && self.try_seeds(plan));
         }
     }
 
-    /// Switches off variation, and simplifies faults.
-    fn plainer(&mut self) {
+    /// Switches off each source of nondeterminism ([`Vary`]), and simplifies faults.
+    fn simplify(&mut self) {
         let mut plan = self.best.plan.clone();
         if std::mem::take(&mut plan.vary.beat_us) > 0 {
-            self.try_any(&plan);
+            self.try_seeds(&plan);
         }
         for part in 0..8 {
             let mut plan = self.best.plan.clone();
@@ -378,7 +379,7 @@ impl Search<'_> {
             ];
             let part = all.into_iter().nth(part);
             if part.is_some_and(|part| std::mem::replace(part, false)) {
-                self.try_any(&plan);
+                self.try_seeds(&plan);
             }
         }
         // Use fixed arguments instead of values from earlier responses.
@@ -393,7 +394,7 @@ impl Search<'_> {
         }
         for i in 0..self.best.plan.faults.len() {
             let fault = self.best.plan.faults[i].clone();
-            for what in plainer(&fault.what) {
+            for what in simpler_faults(&fault.what) {
                 let mut plan = self.best.plan.clone();
                 plan.faults[i].what = what;
                 plan.calm();
@@ -406,7 +407,7 @@ impl Search<'_> {
 }
 
 /// Simpler variants of a fault, the simplest first.
-fn plainer(what: &FaultKind) -> Vec<FaultKind> {
+fn simpler_faults(what: &FaultKind) -> Vec<FaultKind> {
     let mut all = Vec::new();
     match what.clone() {
         FaultKind::Crash { node, point, power, down_us } => {
@@ -468,7 +469,7 @@ fn without_last(plan: &Plan, role: usize) -> Plan {
 }
 
 /// Removes a node or client: drops the faults that affect it, and renumbers the others. For a node, the caller must
-/// update the layout.
+/// update the layout. A *place* is an index that counts all nodes first, and then the clients.
 fn without_place(plan: &Plan, gone: u32) -> Plan {
     let mut plan = plan.clone();
     let nodes = plan.layout.nodes();

@@ -1,4 +1,5 @@
-//! Converts [shared](crate::analysis::shared) types and values to those that the user's code sees.
+//! Converts [shared](crate::analysis::shared) types and values to those that the user's code sees. A shared type stores
+//! a `String` or `Vec` column so that it clones without allocation.
 
 use crate::analysis::shared::{holds_shared, is_shared};
 use crate::tokens::slot;
@@ -9,6 +10,7 @@ use quote::quote;
 /// The type that users' code sees for a stored type.
 pub(crate) fn user_ty(ty: TokenStream) -> TokenStream {
     match &Vec::from_iter(ty.clone())[..] {
+        // The tokens of `__Shared<declared>`.
         [_, _, declared @ .., _] if is_shared(&ty) => declared.iter().cloned().collect(),
         _ => ty,
     }

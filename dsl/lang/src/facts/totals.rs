@@ -1,7 +1,8 @@
 //! Finds the durable variables of which each partition holds a partial result.
 //!
-//! The rewriter gathers the values of such a variable in a table of the sequencer, and combines them in a view. The runtime
-//! needs the combining function to convert stored data to other partitions.
+//! The rewriter gathers the values of such a variable in a table of the sequencer (another part of the same original
+//! role), and combines them in a view. The runtime needs the combining function to convert stored data to another
+//! number of partitions.
 
 use crate::ir::query::atoms;
 use crate::ir::{
@@ -29,14 +30,14 @@ pub fn durable_totals(p: &Protocol) -> Vec<DurableTotal> {
         }
         let mut of_sequencer =
             p.rules.iter().filter(|rule| rule.role != role && p.family(rule.role) == p.family(role));
-        let function = of_sequencer.find_map(|rule| combines(p, rule, RelId(id)))?;
+        let function = of_sequencer.find_map(|rule| combining_function(p, rule, RelId(id)))?;
         Some(DurableTotal { role, name: variable.name.clone(), function })
     };
     (0..).zip(&p.relations).filter_map(total).collect()
 }
 
 /// The function with which a rule combines the partial results of `variable`.
-fn combines(p: &Protocol, rule: &Rule, variable: RelId) -> Option<AggregateFn> {
+fn combining_function(p: &Protocol, rule: &Rule, variable: RelId) -> Option<AggregateFn> {
     let ([Literal::Atom(parts)], Head::Now { args, .. }) = (&rule.body[..], &rule.head) else { return None };
     let [_, value] = &args[..] else { return None };
     let [Hole::Aggregate(aggregate)] = &value.holes[..] else { return None };

@@ -23,7 +23,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{CancelToken, Client, Row};
 
 /// The server's timeout for a write, so that a write cannot take effect long after its caller has stopped waiting.
-const WRITES_WITHIN: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 const COLUMNS: &str = "(name text collate \"C\" primary key, value bytea not null)";
 const READ: &str = "select name, value from anabranch where name = any($1)";
@@ -56,7 +56,7 @@ pub struct Postgres {
     /// The SQL that begins a transaction and sets its timeouts.
     begin: String,
     /// Whether the table has been found or created.
-    begun: AtomicBool,
+    has_table: AtomicBool,
     progress: Progress,
 }
 
@@ -76,7 +76,7 @@ fn with_help(kind: ErrorKind, error: tokio_postgres::Error, help: &str) -> Error
     }
 }
 
-fn failed(error: tokio_postgres::Error) -> Error {
+fn query_error(error: tokio_postgres::Error) -> Error {
     let help = match error.code() {
         Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             "\n  help: `grant create on schema public to …`, or make the table `anabranch` as the page of `read-atomic` has it, and \
@@ -134,18 +134,18 @@ impl Postgres {
             "begin; set local lock_timeout = {wait}; set local idle_in_transaction_session_timeout = {wait}"
         );
         if writes {
-            begin += &format!("; set local statement_timeout = {}", WRITES_WITHIN.as_millis());
+            begin += &format!("; set local statement_timeout = {}", WRITE_TIMEOUT.as_millis());
         }
         let postgres = Postgres {
             target: url::parse(url)?,
             connection: Mutex::new(None),
             backend: Mutex::new(None),
             begin,
-            begun: AtomicBool::new(false),
+            has_table: AtomicBool::new(false),
             progress: Progress::default(),
         };
-        // Even an empty change fails if the table has no key. Other errors may be transient, and are reported at the
-        // next write.
+        // Even an empty change fails if the table has no unique key on `name`. Other errors may be transient, and are
+        // reported at the next write.
         if let Err(error) = postgres.try_change(&[]).await?
             && error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE)
         {
@@ -235,7 +235,7 @@ impl Postgres {
         let progress = self.progress.clone();
         let task = tokio::spawn(async move {
             if let Err(error) = progress.track(work).await {
-                tracing::warn!("the connection to PostgreSQL has ended: {}", failed(error));
+                tracing::warn!("the connection to PostgreSQL has ended: {}", query_error(error));
             }
         });
         *self.backend.lock().await = Some((client.cancel_token(), task.abort_handle()));
@@ -246,16 +246,16 @@ impl Postgres {
         );
         // Only the first connection creates the table. If it disappears later, it was renamed or dropped, and commits
         // in a new table would be lost when the old one is restored.
-        if !self.begun.load(Ordering::Relaxed) {
-            self.transact(&client, &table, &[]).await.map_err(failed)?;
-            self.begun.store(true, Ordering::Relaxed);
+        if !self.has_table.load(Ordering::Relaxed) {
+            self.transact(&client, &table, &[]).await.map_err(query_error)?;
+            self.has_table.store(true, Ordering::Relaxed);
         }
-        for has in self.transact(&client, TABLE_COLUMNS, &[]).await.map_err(failed)? {
+        for columns in self.transact(&client, TABLE_COLUMNS, &[]).await.map_err(query_error)? {
             if !matches!(
-                has.get::<_, &str>(1),
+                columns.get::<_, &str>(1),
                 "name text, value bytea" | "name character varying, value bytea"
             ) {
-                let all: Option<&str> = has.get(0);
+                let all: Option<&str> = columns.get(0);
                 return Err(table_error(&format!("the columns ({})", all.unwrap_or_default())));
             }
         }
@@ -299,7 +299,7 @@ impl Postgres {
     }
 
     async fn query(&self, statement: &str, parameters: &[Parameter<'_>]) -> io::Result<Vec<Row>> {
-        self.try_query(statement, parameters).await?.map_err(|e| self.with_address(failed(e)))
+        self.try_query(statement, parameters).await?.map_err(|e| self.with_address(query_error(e)))
     }
 
     async fn try_change(&self, changes: &[Change]) -> io::Result<Rows> {
@@ -339,7 +339,7 @@ impl Storage for Postgres {
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         Box::pin(async move {
-            self.try_change(&changes).await?.map(drop).map_err(|e| self.with_address(failed(e)))
+            self.try_change(&changes).await?.map(drop).map_err(|e| self.with_address(query_error(e)))
         })
     }
     fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {

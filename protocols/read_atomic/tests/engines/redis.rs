@@ -1,4 +1,5 @@
-//! Tests Redis in real configurations: unsafe settings, restricted users, a slow start and TLS.
+//! Tests Redis in real configurations: unsafe settings, restricted users, a slow start and TLS. Each test returns
+//! early if Redis is not installed.
 
 use super::servers::{Durable, Redis};
 use super::{assert_warnings, bytes, runtime};
@@ -81,6 +82,7 @@ fn a_server_that_loads_its_data_is_waited_for() {
 #[test]
 fn tls_checks_what_the_url_asks_for() {
     let files = super::certificates::Certificates::new("redis-certificates");
+    // `stranger.pem` did not sign the server's certificate. `holder.pem`, below, is a client certificate.
     let [ca, stranger, certificate, key] =
         ["ca.pem", "stranger.pem", "server.pem", "server.key"].map(|file| files.path(file));
     let port = super::servers::free_port().to_string();

@@ -1,4 +1,5 @@
-//! Version 1 of the protocol: each request may perform an external step, and each response is one step.
+//! Version 1 of the JSON protocol between the engine and a remote workflow function: the function may perform an
+//! external step for each request, and each response is one step.
 
 use super::command::Position;
 use super::error::{ResponseError, violation};
@@ -42,8 +43,9 @@ pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Option<By
 /// Executes the function's next step, and returns its record for `steps`, or else the response that ends version 1.
 async fn next(ctx: &mut Ctx, invocation: &Invocation) -> ControlFlow<Said, Value> {
     let yielder = ctx.yielder(ASK);
+    let may_cancel = true;
     let recorded: Said =
-        ctx.run(ASK, |id| invocation.ask(Permit::AnyStep(id), Position::Top, true, yielder)).await;
+        ctx.run(ASK, |id| invocation.ask(Permit::AnyStep(id), Position::Top, may_cancel, yielder)).await;
     ControlFlow::Continue(match recorded {
         Said::Did(name, Json(value)) if name != VERSION_2 => {
             json!({ "step": name, "value": serde_json::from_str::<Value>(&value).unwrap_or_default() })

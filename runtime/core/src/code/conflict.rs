@@ -1,4 +1,6 @@
 //! Detecting and reporting rows that violate a key.
+//!
+//! Generated code calls these functions, and a [`Broken`] error stops the node. `rule` and `rules` are source locations.
 
 use crate::node::Broken;
 use crate::tables::machine::Unfed;
@@ -28,7 +30,7 @@ pub fn conflict_at(
     rules: &[&str],
 ) -> Broken {
     let others: Vec<&str> = rules.iter().copied().filter(|r| *r != rule).collect();
-    let [old, new] = values.map(shown);
+    let [old, new] = values.map(format_columns);
     let mut message = format!(
         "the rule at {rule} gives `{relation}` another row for the key {key:?}: {new}, where it has {old}"
     );
@@ -41,12 +43,12 @@ pub fn conflict_at(
 /// The error for two rows of one tick with the same key. `values` holds their non-key columns.
 #[cold]
 pub fn conflict_of(relation: &str, key: &dyn Debug, values: [&[&dyn Debug]; 2], rules: &[&str]) -> Broken {
-    let [one, other] = values.map(shown);
+    let [one, other] = values.map(format_columns);
     Broken { message: format!("{}: {one} and {other}", conflict(relation, key, rules).message) }
 }
 
 /// Formats columns for an error message. Truncates each, since a column may hold megabytes.
-fn shown(columns: &[&dyn Debug]) -> String {
+fn format_columns(columns: &[&dyn Debug]) -> String {
     let one = |column: &&dyn Debug| {
         let text = format!("{column:?}");
         text.char_indices().nth(100).map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))

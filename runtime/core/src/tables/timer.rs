@@ -1,5 +1,8 @@
 //! The rows of a timer and when they are due.
 //!
+//! A row *holds* while the timer's condition derives it. In each tick, a node calls `open`, adds and removes rows with
+//! `plus` and `minus`, and ends the tick with `rest`.
+//!
 //! A [`Queue`] identifies rows by handles. If a timer's rows correspond one to one to those of a table, the table's
 //! rows store the handles. Otherwise a [`Timer`] finds them in its own map. A [`Line`] is a queue optimized for rows
 //! that arrive in order and are removed soon.
@@ -25,7 +28,7 @@ enum State {
     /// The row has fired and does not repeat, but still holds.
     Spent,
     /// The row held before the first tick, and is scheduled in that tick.
-    Held,
+    Unscheduled,
 }
 
 /// Identifies a row of a [`Queue`].
@@ -37,14 +40,14 @@ struct Slot<R> {
     row: Option<R>,
     due: u64,
     /// In a free slot, the next free slot.
-    after: u32,
+    next_free: u32,
     /// A generation counter. List entries with an older stamp are stale.
     stamp: u32,
     state: State,
     /// Whether the row ceased to hold in this tick.
-    leaving: bool,
+    is_removed: bool,
     /// How often its delay was doubled.
-    times: u8,
+    doublings: u8,
 }
 
 const NONE: u32 = u32::MAX;
@@ -54,7 +57,7 @@ const NONE: u32 = u32::MAX;
 #[derive(Debug)]
 pub struct Queue<R> {
     slots: Vec<Slot<R>>,
-    /// The head of the free list, which is linked through `after`.
+    /// The head of the free list, which is linked through `next_free`.
     free: u32,
     /// Slots in order of due time, each with its stamp at insertion.
     list: VecDeque<(u32, u32)>,
@@ -62,15 +65,17 @@ pub struct Queue<R> {
     listed: usize,
     /// The due time of the last list entry.
     latest: u64,
-    sorted: bool,
+    /// Whether the waiting rows are in `by_due` instead of `list`.
+    uses_tree: bool,
     by_due: BTreeSet<(u64, u32)>,
     /// Slots that fired since the last [`Queue::rest`].
     fired: Vec<u32>,
     /// Slots whose rows were removed in this tick. A row that returns in the same tick keeps its schedule.
-    left: Vec<u32>,
-    /// A hash index over `left`, built once that has more than a few entries.
-    left_index: Positions,
-    opened: bool,
+    removed: Vec<u32>,
+    /// A hash index over `removed`, built once that has more than a few entries.
+    removed_index: Positions,
+    /// Whether the first tick has begun.
+    has_started: bool,
     /// The time, delay, seed and maximum jitter of the current tick.
     tick: Tick,
     /// The due time, before jitter, of a row that is added in the current tick.
@@ -79,7 +84,7 @@ pub struct Queue<R> {
     own: Option<fn(&R) -> Own>,
 }
 
-super::clone_container!(Queue<R> { [slots], free, list, listed, latest, sorted, by_due, fired, left, left_index, opened, tick, due, own });
+super::clone_container!(Queue<R> { [slots], free, list, listed, latest, uses_tree, by_due, fired, removed, removed_index, has_started, tick, due, own });
 
 /// The parameters for scheduling rows in a tick. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,10 +114,10 @@ impl Tick {
     /// A row's jitter.
     #[inline]
     pub fn jitter(&self, row: &impl Hash) -> u64 {
-        if self.jitter == 0 { 0 } else { self.drawn(row) }
+        if self.jitter == 0 { 0 } else { self.random_jitter(row) }
     }
     #[inline(never)]
-    fn drawn(&self, row: &impl Hash) -> u64 {
+    fn random_jitter(&self, row: &impl Hash) -> u64 {
         crate::code::jitter(self.seed, self.jitter, row)
     }
 }
@@ -125,12 +130,12 @@ impl<R> Default for Queue<R> {
             list: VecDeque::new(),
             listed: 0,
             latest: 0,
-            sorted: false,
+            uses_tree: false,
             by_due: BTreeSet::new(),
             fired: Vec::new(),
-            left: Vec::new(),
-            left_index: Positions::default(),
-            opened: false,
+            removed: Vec::new(),
+            removed_index: Positions::default(),
+            has_started: false,
             tick: Tick::default(),
             due: 0,
             own: None,
@@ -144,11 +149,11 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     pub fn open(&mut self, tick: Tick) {
         self.tick = tick;
         self.due = tick.now.saturating_add(tick.delay);
-        if !self.opened {
-            self.opened = true;
+        if !self.has_started {
+            self.has_started = true;
             for number in 0..self.slots.len() as u32 {
-                if self.slots[number as usize].state == State::Held {
-                    self.wait(number, 0, None);
+                if self.slots[number as usize].state == State::Unscheduled {
+                    self.schedule(number, 0, None);
                 }
             }
         }
@@ -162,18 +167,18 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     /// A row begins to hold.
     #[inline(always)]
     pub fn plus(&mut self, row: R) -> Handle {
-        if !self.left.is_empty()
-            && let Some(handle) = self.returned(&row)
+        if !self.removed.is_empty()
+            && let Some(handle) = self.restore(&row)
         {
             return handle;
         }
-        let state = if self.opened { State::Waits } else { State::Held };
+        let state = if self.has_started { State::Waits } else { State::Unscheduled };
         let due = match self.own {
             None => self.due.saturating_add(self.tick.jitter(&row)),
             Some(_) => self.due_of(&row, 0, None),
         };
-        let number = self.place(row, due, state);
-        if self.opened {
+        let number = self.allocate(row, due, state);
+        if self.has_started {
             self.link(number, due);
         }
         Handle(number)
@@ -182,7 +187,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     fn adopt(&mut self, row: R, waits: Option<u64>) -> Handle {
         let state = if waits.is_some() { State::Waits } else { State::Fired };
         let due = waits.unwrap_or_default();
-        let number = self.place(row, due, state);
+        let number = self.allocate(row, due, state);
         match waits {
             Some(due) => self.link(number, due),
             None => self.fired.push(number),
@@ -191,30 +196,31 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     }
     /// Allocates a slot for a row.
     #[inline(always)]
-    fn place(&mut self, row: R, due: u64, state: State) -> u32 {
+    fn allocate(&mut self, row: R, due: u64, state: State) -> u32 {
         match self.slots.get_mut(self.free as usize) {
             Some(slot) => {
-                let number = std::mem::replace(&mut self.free, slot.after);
-                (slot.row, slot.due, slot.state, slot.times) = (Some(row), due, state, 0);
+                let number = std::mem::replace(&mut self.free, slot.next_free);
+                (slot.row, slot.due, slot.state, slot.doublings) = (Some(row), due, state, 0);
                 number
             }
-            None => self.more(row, due, state),
+            None => self.push_slot(row, due, state),
         }
     }
     /// Appends a slot, when none is free.
     #[inline(never)]
-    fn more(&mut self, row: R, due: u64, state: State) -> u32 {
-        let slot = Slot { row: Some(row), due, after: NONE, stamp: 0, state, leaving: false, times: 0 };
+    fn push_slot(&mut self, row: R, due: u64, state: State) -> u32 {
+        let slot =
+            Slot { row: Some(row), due, next_free: NONE, stamp: 0, state, is_removed: false, doublings: 0 };
         self.slots.push(slot);
         self.slots.len() as u32 - 1
     }
     /// A row ceases to hold.
     #[inline]
     pub fn minus(&mut self, handle: Handle) {
-        self.slots[handle.0 as usize].leaving = true;
-        self.left.push(handle.0);
-        if !self.opened {
-            self.leave();
+        self.slots[handle.0 as usize].is_removed = true;
+        self.removed.push(handle.0);
+        if !self.has_started {
+            self.free_removed();
         }
     }
     /// Like `minus`, for a row that does not return in the same tick.
@@ -230,50 +236,51 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     /// Adds a slot to the free list.
     #[inline(always)]
     fn release(&mut self, number: u32) {
-        self.slots[number as usize].after = std::mem::replace(&mut self.free, number);
+        self.slots[number as usize].next_free = std::mem::replace(&mut self.free, number);
     }
     /// Restores a row that was removed in this tick.
     #[inline(never)]
-    fn returned(&mut self, row: &R) -> Option<Handle> {
+    fn restore(&mut self, row: &R) -> Option<Handle> {
         let slots = &self.slots;
         let is = |number: u32| {
             let slot = &slots[number as usize];
-            slot.leaving && slot.row.as_ref() == Some(row)
+            slot.is_removed && slot.row.as_ref() == Some(row)
         };
-        let number = if self.left.len() <= FEW {
-            self.left.iter().copied().find(|&number| is(number))?
+        let number = if self.removed.len() <= FEW {
+            self.removed.iter().copied().find(|&number| is(number))?
         } else {
-            let left = &self.left;
-            let hash_at = |at: u32, _| slots[left[at as usize] as usize].row.as_ref().map_or(0, hash_of);
-            self.left_index.catch_up(left.len(), &hash_at);
-            left[self.left_index.find(hash_of(row), |&at| is(left[at as usize]))?]
+            let removed = &self.removed;
+            let hash_at = |at: u32, _| slots[removed[at as usize] as usize].row.as_ref().map_or(0, hash_of);
+            self.removed_index.catch_up(removed.len(), &hash_at);
+            removed[self.removed_index.find(hash_of(row), |&at| is(removed[at as usize]))?]
         };
-        self.slots[number as usize].leaving = false;
+        self.slots[number as usize].is_removed = false;
         Some(Handle(number))
     }
 
-    /// The due time of a row whose delay was doubled `times` times, up to the limit `most`.
+    /// The due time of a row whose delay was doubled `doublings` times, up to the limit `most`.
     #[inline(never)]
-    fn due_of(&self, row: &R, times: u8, most: Option<u64>) -> u64 {
+    fn due_of(&self, row: &R, doublings: u8, most: Option<u64>) -> u64 {
         let own = self.own.map(|own| own(row)).unwrap_or_default();
         let first = own.delay.unwrap_or(self.tick.delay);
-        let doubled = 1u64.checked_shl(times.into()).and_then(|by| first.checked_mul(by)).unwrap_or(u64::MAX);
+        let doubled =
+            1u64.checked_shl(doublings.into()).and_then(|by| first.checked_mul(by)).unwrap_or(u64::MAX);
         let delay = most.map_or(doubled, |most| doubled.min(own.most.unwrap_or(most)));
         let jitter = Tick { jitter: own.jitter.unwrap_or(self.tick.jitter), ..self.tick }.jitter(row);
         self.tick.now.saturating_add(delay).saturating_add(jitter)
     }
-    /// Schedules a slot whose delay was doubled `times` times.
-    fn wait(&mut self, number: u32, times: u8, most: Option<u64>) {
+    /// Schedules a slot whose delay was doubled `doublings` times.
+    fn schedule(&mut self, number: u32, doublings: u8, most: Option<u64>) {
         let row = self.slots[number as usize].row.as_ref();
-        let due = row.map_or(self.tick.now, |row| self.due_of(row, times, most));
+        let due = row.map_or(self.tick.now, |row| self.due_of(row, doublings, most));
         let slot = &mut self.slots[number as usize];
-        (slot.state, slot.times, slot.due) = (State::Waits, times, due);
+        (slot.state, slot.doublings, slot.due) = (State::Waits, doublings, due);
         self.link(number, due);
     }
     #[inline(always)]
     fn link(&mut self, number: u32, due: u64) {
-        if self.sorted || due < self.latest {
-            self.link_sorted(number, due);
+        if self.uses_tree || due < self.latest {
+            self.link_in_tree(number, due);
         } else {
             self.latest = due;
             self.listed += 1;
@@ -282,8 +289,8 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     }
     /// Inserts into the search tree. Converts the list first, when a row is due before one that was added earlier.
     #[cold]
-    fn link_sorted(&mut self, number: u32, due: u64) {
-        self.sorted = true;
+    fn link_in_tree(&mut self, number: u32, due: u64) {
+        self.uses_tree = true;
         for (number, stamp) in self.list.drain(..) {
             let slot = &self.slots[number as usize];
             if slot.stamp == stamp {
@@ -296,10 +303,10 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     #[inline(always)]
     fn unlink(&mut self, number: u32) {
         let slot = &mut self.slots[number as usize];
-        if self.sorted {
+        if self.uses_tree {
             self.by_due.remove(&(slot.due, number));
             // Switch back to the list once the tree is empty, so that one backward clock step has no lasting cost.
-            self.sorted = !self.by_due.is_empty();
+            self.uses_tree = !self.by_due.is_empty();
             return;
         }
         slot.stamp = slot.stamp.wrapping_add(1);
@@ -307,7 +314,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     }
     /// Drops stale entries from the front of the list.
     #[inline]
-    fn skip(&mut self) {
+    fn skip_stale(&mut self) {
         while let Some(&(number, stamp)) = self.list.front()
             && self.slots[number as usize].stamp != stamp
         {
@@ -329,7 +336,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
 
     /// When the next row is due.
     pub fn next_due(&self) -> Option<u64> {
-        if self.sorted {
+        if self.uses_tree {
             return self.by_due.first().map(|e| e.0);
         }
         if self.listed == 0 {
@@ -339,11 +346,11 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     }
     /// Fires the next row that is due.
     pub fn fire_next(&mut self, now: u64) -> Option<R> {
-        let number = match self.sorted {
+        let number = match self.uses_tree {
             true => self.by_due.first()?.1,
             false => {
                 // Drop the entries that have already fired, so that they are not scanned again.
-                self.skip();
+                self.skip_stale();
                 self.list.front()?.0
             }
         };
@@ -368,10 +375,10 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     /// If `most` is `None`, they do not fire again.
     #[inline]
     pub fn rest(&mut self, most: Option<u64>) {
-        if !self.left.is_empty() {
-            self.leave();
+        if !self.removed.is_empty() {
+            self.free_removed();
         }
-        self.skip();
+        self.skip_stale();
         if self.list.len() > 2 * self.listed + 64 {
             self.purge();
         }
@@ -379,28 +386,29 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.latest = 0;
         }
         if !self.fired.is_empty() {
-            self.again(most);
+            self.reschedule_fired(most);
         }
     }
     /// Frees the slots of removed rows.
-    fn leave(&mut self) {
-        for at in 0..self.left.len() {
-            let number = self.left[at];
+    fn free_removed(&mut self) {
+        for at in 0..self.removed.len() {
+            let number = self.removed[at];
             let slot = &mut self.slots[number as usize];
-            if !slot.leaving {
+            if !slot.is_removed {
                 continue;
             }
-            slot.leaving = false;
+            slot.is_removed = false;
             slot.row = None;
             if std::mem::replace(&mut slot.state, State::Free) == State::Waits {
                 self.unlink(number);
             }
             self.release(number);
         }
-        self.left.clear();
-        self.left_index.clear();
+        self.removed.clear();
+        self.removed_index.clear();
     }
-    fn again(&mut self, most: Option<u64>) {
+    /// Reschedules the rows that fired in this tick, or marks them as spent if `most` is `None`.
+    fn reschedule_fired(&mut self, most: Option<u64>) {
         let mut fired = std::mem::take(&mut self.fired);
         for number in fired.drain(..) {
             let slot = &mut self.slots[number as usize];
@@ -409,8 +417,8 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             }
             match most {
                 Some(_) => {
-                    let times = slot.times.saturating_add(1);
-                    self.wait(number, times, most);
+                    let doublings = slot.doublings.saturating_add(1);
+                    self.schedule(number, doublings, most);
                 }
                 None => slot.state = State::Spent,
             }
