@@ -313,7 +313,7 @@ impl<S: Sock> Client<S> {
         };
         let remotes = names.iter().enumerate().map(remote).collect();
         let mut kinds = vec![None; requests.iter().map(|r| usize::from(r.tag) + 1).max().unwrap_or(0)];
-        for r in &requests {
+        for r in requests {
             kinds[usize::from(r.tag)] = Some(RequestKind {
                 role: r.role,
                 answered_by: r.answered_by.clone(),

@@ -144,7 +144,7 @@ impl Config {
         let requests = &protocol.requests;
         let mut resend = vec![false; requests.iter().map(|r| usize::from(r.tag) + 1).max().unwrap_or(0)];
         let mut early_answers = resend.clone();
-        for request in &requests {
+        for request in requests {
             let tag = usize::from(request.tag);
             (resend[tag], early_answers[tag]) = (request.resend, request.early);
         }

@@ -62,7 +62,7 @@ impl Catalog {
             name: logged.name.to_string(),
             tag: logged.tag.into(),
             key: logged.key,
-            columns: logged.columns.into_iter().map(|(name, schema)| (name.to_string(), schema)).collect(),
+            columns: logged.columns.iter().map(|(name, schema)| (name.to_string(), schema.clone())).collect(),
         });
         let relations: Vec<Relation> = relations.chain(copies::markers(protocol, role)).collect();
         let roles = match relations.is_empty() {
