@@ -371,7 +371,7 @@ impl Calling {
             deployment,
             lingers: room.values().any(|(bounds, _)| bounds.early),
             room,
-            calls,
+            calls: calls.clone(),
             takes: AtomicBool::new(true),
             answers: Mutex::default(),
             answered: Notify::new(),

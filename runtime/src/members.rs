@@ -69,7 +69,7 @@ pub fn membership(protocol: &dyn Protocol, role: u16) -> Option<RequestInfo> {
     let list =
         Schema::List(Box::new(Schema::Addr(protocol.role_infos[usize::from(role)].whole.unwrap_or(role))));
     let counts = |request: &RequestInfo| request.args.iter().any(|(_, schema)| *schema == list);
-    protocol.requests.iter().find(|request| request.name == "membership").filter(counts)
+    protocol.requests.iter().find(|request| request.name == "membership").cloned().filter(counts)
 }
 
 /// A deployment's membership and health, as reported by the nodes that are reachable.

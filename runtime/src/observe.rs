@@ -64,7 +64,7 @@ impl Subscription {
     pub fn new(protocol: &dyn Protocol, position: NodePosition, observer: Box<dyn Observer>) -> Subscription {
         let of_role = protocol.events.iter().filter(|event| event.role == position.role);
         let events = of_role.map(|event| {
-            let columns = event.columns.into_iter().map(|(_, schema)| schema).collect();
+            let columns = event.columns.clone().into_iter().map(|(_, schema)| schema).collect();
             (u64::from(event.tag), (event.name, Schema::Tuple(columns)))
         });
         Subscription { observer, position, events: events.collect() }

@@ -45,12 +45,12 @@ impl RoleShapes {
         let mut columns = BTreeMap::new();
         let mut replies = BTreeMap::new();
         for m in &descriptor.messages {
-            columns.insert(RelId(u32::from(m.tag)), shapes(m.columns));
+            columns.insert(RelId(u32::from(m.tag)), shapes(m.columns.clone()));
         }
         for r in &descriptor.requests {
             let id = RelId(u32::from(r.tag));
-            columns.insert(id, shapes(r.args));
-            replies.insert(id, (shapes(r.reply), r.error));
+            columns.insert(id, shapes(r.args.clone()));
+            replies.insert(id, (shapes(r.reply.clone()), r.error.clone()));
         }
         RoleShapes { names, columns, replies }
     }

@@ -37,7 +37,7 @@ pub(super) fn exceeds_toml_integer(text: &str) -> bool {
 pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, ParamError> {
     let infos = &protocol.params;
     let names: Vec<&str> = infos.iter().map(|info| info.name).collect();
-    infos.into_iter().find(|info| info.name == name).ok_or_else(|| ParamError {
+    infos.iter().find(|info| info.name == name).cloned().ok_or_else(|| ParamError {
         message: format!("there is no param `{name}`"),
         help: Some(match names.is_empty() {
             true => format!("{} has no params", protocol.name),

@@ -23,7 +23,7 @@ impl Settings {
             .map_while(|rule| descriptor.rule_places.get(rule as usize).copied());
         system.places = places.map(String::from).collect();
         let tables =
-            descriptor.tables.iter().map(|table| (table.role, table.name, table.columns));
+            descriptor.tables.iter().map(|table| (table.role, table.name, table.columns.clone()));
         let messages = descriptor
             .messages
             .clone()

@@ -363,7 +363,7 @@ impl System {
             return Err(SetupError::Scope(problem));
         }
         let defaults =
-            descriptor.params.iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
+            descriptor.params.iter().filter_map(|p| Some((p.name.to_string(), p.default.clone()?)));
         let mut all: BTreeMap<String, Value> = defaults.collect();
         all.extend(params);
         // A `<=` rule may be inlined into the rules that read it, so its firings are unknown. Count it as fired.

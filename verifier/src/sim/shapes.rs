@@ -50,13 +50,13 @@ impl Shapes {
         let program = (!calls.is_empty()).then(|| super::tester::rules_of(protocol).ok());
         let constants = program.flatten().map_or_else(Constants::default, |p| Constants::of(&p));
         Shapes {
-            calls,
+            calls: calls.clone(),
             constants,
             roles: protocol.roles,
             asked: Request::all(protocol),
             tags: requests.iter().map(|r| r.tag).collect(),
             meets: (0..protocol.roles.len()).map(meets).collect(),
-            requests: by_tag(requests, |r| r.tag),
+            requests: by_tag(requests.clone(), |r| r.tag),
             messages: by_tag(protocol.messages.clone(), |m| m.tag),
             events: by_tag(protocol.events.clone(), |m| m.tag),
         }

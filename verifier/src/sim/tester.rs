@@ -96,7 +96,7 @@ fn properties(
     params: &BTreeMap<String, Value>,
 ) -> Properties {
     let mut all: BTreeMap<String, Value> =
-        protocol.params.iter().filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
+        protocol.params.iter().filter_map(|p| Some((p.name.to_string(), p.default.clone()?))).collect();
     all.extend(params.clone());
     let places = (0..ir.rules.len()).map(|i| place(protocol, ir, i)).collect();
     let columns = (0..ir.roles.len() as u16)

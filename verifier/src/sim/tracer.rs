@@ -87,14 +87,14 @@ impl Tracer {
         let mut states = BTreeSet::new();
         for t in &protocol.tables {
             states.insert((t.role, t.name));
-            columns.insert((t.role, t.name.to_string()), only(t.columns));
+            columns.insert((t.role, t.name.to_string()), only(t.columns.clone()));
         }
         for m in &protocol.messages {
-            columns.insert((m.role, m.name.to_string()), only(m.columns));
+            columns.insert((m.role, m.name.to_string()), only(m.columns.clone()));
         }
         for r in &protocol.requests {
             let mut all = vec![Schema::Req];
-            all.extend(only(r.args));
+            all.extend(only(r.args.clone()));
             columns.insert((r.role, r.name.to_string()), all);
         }
         // Other relations have no schemas of their own: their columns get those of the same type.
@@ -517,7 +517,7 @@ impl World<'_> {
         let protocol = self.protocol;
         let Some((tracer, shapes)) = self.tracer() else { return };
         let Some(info) = protocol.timers.iter().find(|t| t.tag == timer) else { return };
-        let schemas: Vec<Schema> = info.columns.into_iter().map(|c| c.1).collect();
+        let schemas: Vec<Schema> = info.columns.clone().into_iter().map(|c| c.1).collect();
         let timer = fact(info.name, Some(&schemas), row_of(row), shapes.roles());
         tracer.nodes[node as usize].inputs.push(timer.clone());
         tracer.step(What::Fire { node: node as usize, timer });
