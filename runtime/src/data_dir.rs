@@ -349,8 +349,8 @@ impl Store {
     }
 
     /// Whether the WAL has grown enough for a snapshot, and none is in progress.
-    pub fn wants_snapshot(&self, coming: u64) -> bool {
-        self.wal.wants_snapshot(coming)
+    pub fn wants_snapshot(&self, incoming: u64) -> bool {
+        self.wal.wants_snapshot(incoming)
     }
 
     /// Replaces the records up to `record` with a snapshot of the node.

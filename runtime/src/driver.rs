@@ -49,7 +49,7 @@ pub enum Exit {
     /// The program violated one of its own declarations, such as a key.
     Broken(#[source] Broken),
     /// Messages were evicted. Such a loss must appear as a crash of their receiver or their sender.
-    GivenUp {
+    Evicted {
         /// The node that dropped them; `None` if this one did.
         by: Option<String>,
     },
@@ -59,7 +59,7 @@ pub enum Exit {
         by: String,
     },
     /// The node was fenced for being silent too long. It has discarded its WAL after `record`, and must be restarted.
-    CutOff {
+    Fenced {
         /// The last record that is kept.
         record: u64,
     },
@@ -81,11 +81,11 @@ impl fmt::Display for Exit {
         match self {
             Exit::Stopped => f.write_str("stopped"),
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
-            Exit::GivenUp { by } => write!(f, "{}", host::Exit::<io::Error>::GivenUp { by: by.clone() }),
+            Exit::Evicted { by } => write!(f, "{}", host::Exit::<io::Error>::Evicted { by: by.clone() }),
             Exit::Superseded { by } => {
                 write!(f, "{}", host::Exit::<io::Error>::Superseded { by: by.clone() })
             }
-            Exit::CutOff { record } => write!(f, "{}", host::Exit::<io::Error>::CutOff { record: *record }),
+            Exit::Fenced { record } => write!(f, "{}", host::Exit::<io::Error>::Fenced { record: *record }),
             Exit::Outlived { fellow } => {
                 write!(f, "{}", host::Exit::<io::Error>::Outlived { fellow: fellow.clone() })
             }
@@ -100,9 +100,9 @@ impl From<host::Exit<Exit>> for Exit {
     fn from(exit: host::Exit<Exit>) -> Exit {
         match exit {
             host::Exit::Broken(broken) => Exit::Broken(broken),
-            host::Exit::GivenUp { by } => Exit::GivenUp { by },
+            host::Exit::Evicted { by } => Exit::Evicted { by },
             host::Exit::Superseded { by } => Exit::Superseded { by },
-            host::Exit::CutOff { record } => Exit::CutOff { record },
+            host::Exit::Fenced { record } => Exit::Fenced { record },
             host::Exit::Outlived { fellow } => Exit::Outlived { fellow },
             host::Exit::Differs => Exit::Differs,
             host::Exit::Outside(exit) => exit,
@@ -208,8 +208,8 @@ impl Environment for World {
     fn unsynced_bytes(&self) -> usize {
         self.store.as_ref().map_or(0, Store::waiting_bytes)
     }
-    fn wants_snapshot(&self, coming: u64) -> bool {
-        self.store.as_ref().is_some_and(|store| store.wants_snapshot(coming))
+    fn wants_snapshot(&self, incoming: u64) -> bool {
+        self.store.as_ref().is_some_and(|store| store.wants_snapshot(incoming))
     }
     fn snapshot(&mut self, node: &dyn Node, record: u64) {
         if let Some(store) = &mut self.store {
@@ -399,13 +399,13 @@ impl Driver {
                         .store
                         .as_ref()
                         .is_some_and(|store| store.busy_for() > host::PROGRESS_TIMEOUT);
-                    if hangs || matches!(exit, Exit::CutOff { .. }) {
+                    if hangs || matches!(exit, Exit::Fenced { .. }) {
                         tracing::warn!(node = %self.name, "exiting as soon as pending disk writes finish: {exit}");
                     }
                     if let (Exit::Superseded { by }, Some(store)) = (&exit, &mut self.host.outside.store) {
                         store.supersede(by);
                     }
-                    let Exit::CutOff { record } = exit else { return exit };
+                    let Exit::Fenced { record } = exit else { return exit };
                     let ended = self.host.outside.store.map_or(Ok(()), |store| store.end_at(record));
                     return ended.map_or_else(Exit::Store, |()| exit);
                 }

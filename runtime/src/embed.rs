@@ -276,7 +276,7 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
         let mut given_up = Vec::new();
         for &node in &ended {
             let exit = cluster.crash(node);
-            given_up.extend(matches!(exit, Some(Exit::GivenUp { .. })).then_some(node));
+            given_up.extend(matches!(exit, Some(Exit::Evicted { .. })).then_some(node));
             cluster.nodes[node.0 as usize].why_ended = exit.map(|exit| exit.to_string());
         }
         for order in supervisor.orders(now) {

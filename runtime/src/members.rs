@@ -32,7 +32,7 @@ pub enum ChangeError {
     /// The deployment does not allow the change. The message says what to do.
     Impossible(String),
     /// No node accepted the change.
-    Unheard(String),
+    NotAccepted(String),
     /// The change was requested, but no node has confirmed it. It may still take effect.
     Pending,
     /// A concurrent change put the node at this address, or removed it (`None`).
@@ -43,7 +43,7 @@ impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ChangeError::Impossible(why) => f.write_str(why),
-            ChangeError::Unheard(error) => write!(f, "no node accepted the change: {error}"),
+            ChangeError::NotAccepted(error) => write!(f, "no node accepted the change: {error}"),
             ChangeError::Pending => f.write_str(
                 "no node has confirmed the change yet, but it may still take effect\n  \
                  help: keep the node running, fix the problems that `status` reports, and run this \
@@ -397,7 +397,7 @@ impl<'a> Survey<'a> {
             let mut errors =
                 self.answers.iter().filter(|(other, _)| **other != node && self.share_shard(node, **other));
             let error = errors.find_map(|(_, answer)| answer.as_ref().err());
-            return Err(ChangeError::Unheard(
+            return Err(ChangeError::NotAccepted(
                 error.map_or("there is no other node".into(), QueryError::to_string),
             ));
         }
@@ -445,7 +445,7 @@ impl<'a> Survey<'a> {
     ) -> Result<(), ChangeError> {
         let position = self.deployment.layout().position(node).expect("a node of the layout");
         data_dir::place(&self.deployment, position, address, unannounced)
-            .map_err(|error| ChangeError::Unheard(error.to_string()))
+            .map_err(|error| ChangeError::NotAccepted(error.to_string()))
     }
 
     /// All nodes of the instance that a node belongs to: the partitions of its role, and those of the role's other
@@ -515,7 +515,7 @@ impl<'a> Survey<'a> {
         }
         let mut late = self.away(node);
         outcome.map_err(|error| match error {
-            QueryError::Declined(why) => ChangeError::Unheard(why),
+            QueryError::Declined(why) => ChangeError::NotAccepted(why),
             _ => ChangeError::Pending,
         })?;
 

@@ -285,11 +285,11 @@ impl Wal {
     /// Whether a snapshot is due: the WAL has grown by more than both the configured size and the last snapshot's
     /// length.
     ///
-    /// Recovery is slower from the WAL than from a snapshot, and holds both in memory. The `coming` bytes, which a
+    /// Recovery is slower from the WAL than from a snapshot, and holds both in memory. The `incoming` bytes, which a
     /// snapshot would only write again, do not count.
-    pub fn wants_snapshot(&self, coming: u64) -> bool {
+    pub fn wants_snapshot(&self, incoming: u64) -> bool {
         !self.snapshotting
-            && self.since_snapshot.saturating_sub(coming) > self.snapshot_bytes.max(self.last_image)
+            && self.since_snapshot.saturating_sub(incoming) > self.snapshot_bytes.max(self.last_image)
     }
 
     /// The bytes that recovery would read: the last snapshot, and the WAL since. This bounds the next snapshot's

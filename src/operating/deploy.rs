@@ -200,7 +200,7 @@ impl Report {
         let nodes = nodes.iter().map(|&node| deployment.node_name(node));
         Report {
             format,
-            running: Running { launcher_pid: std::process::id(), ..Running::default() },
+            running: Running { supervisor_pid: std::process::id(), ..Running::default() },
             file: file.to_path_buf(),
             stem,
             written: Running::default(),

@@ -96,7 +96,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             format!(
                 "its supervisor (process {}) has not reported the cause yet; if the node \
                 joined after the supervisor started, start it yourself",
-                it.launcher_pid
+                it.supervisor_pid
             )
         });
         let program = || {

@@ -18,13 +18,13 @@ pub(crate) struct MachineState {
     /// Commands that arrived out of order, by slot.
     early: BTreeMap<u64, Value>,
     /// The snapshot that is being received in chunks: its slot, its total length, and the bytes received so far.
-    coming: Option<(u64, u64, Vec<u8>)>,
+    incoming: Option<(u64, u64, Vec<u8>)>,
 }
 
 impl Clone for MachineState {
     fn clone(&self) -> MachineState {
-        let (early, coming) = (self.early.clone(), self.coming.clone());
-        MachineState { next: self.next, machine: self.machine.fork(), early, coming }
+        let (early, incoming) = (self.early.clone(), self.incoming.clone());
+        MachineState { next: self.next, machine: self.machine.fork(), early, incoming }
     }
 }
 
@@ -33,7 +33,7 @@ pub fn fresh(protocol: &Protocol, role: RoleId, leaves: &dyn Leaves) -> BTreeMap
     let all = protocol.machines.iter().zip(0..).filter(|(m, _)| m.role == role);
     all.map(|(m, i)| {
         let machine = leaves.machine(i).unwrap_or_else(|| panic!("the state machine `{}`", m.name));
-        (MachineId(i), MachineState { next: 0, machine, early: BTreeMap::new(), coming: None })
+        (MachineId(i), MachineState { next: 0, machine, early: BTreeMap::new(), incoming: None })
     })
     .collect()
 }
@@ -42,7 +42,7 @@ impl MachineState {
     /// All state that determines the state machine's future behaviour.
     pub fn image(&self) -> [Value; 3] {
         let early = self.early.iter().map(|(slot, c)| Value::tuple([slot.to_value(), c.clone()]));
-        [Value::Bytes(self.machine.save()), Value::tuple(early), self.coming.to_value()]
+        [Value::Bytes(self.machine.save()), Value::tuple(early), self.incoming.to_value()]
     }
 
     /// Processes the rows of a tick, and returns the rows of `done`. Applies the greatest `load` if it advances `next`,
@@ -68,14 +68,14 @@ impl MachineState {
                 continue;
             }
             if at == 0 {
-                self.coming = Some((next, length, Vec::new()));
+                self.incoming = Some((next, length, Vec::new()));
             }
-            if let Some(coming) =
-                self.coming.as_mut().filter(|c| (c.0, c.1, c.2.len() as u64) == (next, length, at))
+            if let Some(incoming) =
+                self.incoming.as_mut().filter(|c| (c.0, c.1, c.2.len() as u64) == (next, length, at))
             {
-                coming.2.extend_from_slice(bytes);
+                incoming.2.extend_from_slice(bytes);
             }
-            if let Some((.., image)) = self.coming.take_if(|c| c.2.len() as u64 >= c.1) {
+            if let Some((.., image)) = self.incoming.take_if(|c| c.2.len() as u64 >= c.1) {
                 self.jump(next, &image).ok_or_else(|| no_image("part"))?;
             }
         }
@@ -93,7 +93,7 @@ impl MachineState {
             done.push(vec![self.next.to_value(), output]);
             self.next += 1;
         }
-        self.coming.take_if(|coming| coming.0 <= self.next);
+        self.incoming.take_if(|incoming| incoming.0 <= self.next);
         Ok(done)
     }
 

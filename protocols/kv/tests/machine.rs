@@ -145,7 +145,7 @@ fn a_snapshot_loads_in_parts_of_any_length_across_restarts() {
                 receiver = restarted(&receiver);
             }
         }
-        assert!((receiver.next(), receiver.coming(), receiver.save()) == (900, 0, whole.clone()));
+        assert!((receiver.next(), receiver.incoming(), receiver.save()) == (900, 0, whole.clone()));
         let left =
             [&sender, &receiver].map(|it| ask(&mut it.machine().machine().clone(), 5800, Op::DbSize, &[]));
         assert_eq!(left[0], left[1], "keys expire");

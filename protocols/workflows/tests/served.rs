@@ -932,7 +932,7 @@ fn the_number_of_nodes_changes() {
     });
     // The last acknowledgements may still have been in flight.
     while let Err(error) = rescale(protocol, &nodes(2), "shard", 3) {
-        assert!(matches!(error, RescaleError::UnderWay { .. }), "{error}");
+        assert!(matches!(error, RescaleError::InFlight { .. }), "{error}");
         with(2, &|_| Box::pin(tokio::time::sleep(SOON)));
     }
     with(3, &|workflows| {

@@ -290,7 +290,7 @@ fn steps_executed_before_they_are_durable_are_caught() {
 
 #[test]
 fn steps_from_a_rolled_back_state_are_caught() {
-    let runtime = Runtime { breach: Some(Breach::Answers), ..Runtime::default() };
+    let runtime = Runtime { breach: Some(Breach::AcceptRolledBackResults), ..Runtime::default() };
     caught(Case { runtime, speculates: true, ..Case::right() });
 }
 

@@ -41,7 +41,7 @@ impl Fault {
     /// # Panics
     /// After 2^28 such iterations. A node that exits is restarted, but a node that hangs is not.
     #[inline(always)]
-    pub fn go_on(&self) {
+    pub fn count_iteration(&self) {
         if self.is_noted() {
             self.0.set(self.0.get() + 1);
             assert!(

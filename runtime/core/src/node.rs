@@ -298,7 +298,7 @@ pub trait Node: Send {
         0
     }
     /// The size of the snapshots that the node's durable state machines are receiving incrementally.
-    fn coming_bytes(&self) -> u64 {
+    fn incoming_snapshot_bytes(&self) -> u64 {
         0
     }
     /// The whole durable state as one snapshot.
@@ -325,7 +325,7 @@ pub trait Node: Send {
     fn without_log(&mut self) {}
 
     /// The high-water mark of the counter behind `unique()`.
-    fn ids_drawn(&self) -> u64 {
+    fn ids_generated(&self) -> u64 {
         0
     }
     /// Skips the ids up to this count, which a discarded copy of the node has already generated.

@@ -211,7 +211,7 @@ pub(crate) fn empty(buffer: &mut Vec<u8>) {
 /// Moves the bytes of `from` to the end of `to`. If `from` is long and has spare capacity for the contents of `to`, its
 /// allocation is reused.
 #[inline]
-pub fn hand_over(from: &mut Vec<u8>, to: &mut Vec<u8>) {
+pub fn move_bytes(from: &mut Vec<u8>, to: &mut Vec<u8>) {
     if from.len() > LONG && from.capacity() - from.len() >= to.len() {
         from.splice(..0, to.drain(..));
         std::mem::swap(from, to);

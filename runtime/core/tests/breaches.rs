@@ -368,11 +368,11 @@ fn state_is_consistent_while_nodes_leave_join_and_move() {
 #[test]
 fn injected_bugs_are_detected() {
     let faults = [
-        Fault::Breaks(Breach::Stale),
-        Fault::Breaks(Breach::Forgets),
-        Fault::Breaks(Breach::Order),
-        Fault::Breaks(Breach::Void),
-        Fault::Breaks(Breach::Mixed),
+        Fault::Breaks(Breach::IgnoreFencing),
+        Fault::Breaks(Breach::ForgetDependencies),
+        Fault::Breaks(Breach::SendOldDependencies),
+        Fault::Breaks(Breach::AcceptLostDependencies),
+        Fault::Breaks(Breach::ConfuseIncarnations),
         Fault::Early,
         Fault::Forgetful,
         Fault::Hides,

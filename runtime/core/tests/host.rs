@@ -226,7 +226,7 @@ fn contradictory_stream_positions_force_a_restart() {
     let mut answer = vec![0; 1000];
     let n = near.read(&mut answer).expect("an answer");
     let (header, payload, _) = frame::parse(&answer[..n], 1000).expect("sound").expect("whole");
-    assert_eq!((header.kind, Refusal::decode(payload)), (Kind::Reject, Refusal::GivenUp));
+    assert_eq!((header.kind, Refusal::decode(payload)), (Kind::Reject, Refusal::Evicted));
     town.start(1, 2, 6);
     town.pass(100);
     assert!(town.hosts[1].1.peer(NodeIndex(0), town.now).connected);

@@ -191,7 +191,7 @@ impl World {
         }
         self.disconnect();
         let [dialler, acceptor] = &mut self.sides;
-        if acceptor.fate.admit(acceptor.peer, dialler.boot) == Err(Refusal::GivenUp) {
+        if acceptor.fate.admit(acceptor.peer, dialler.boot) == Err(Refusal::Evicted) {
             self.tally.refused += 1;
             return self.crash(0);
         }
@@ -209,7 +209,7 @@ impl World {
             acceptor.stream.wrote(lost / 2);
             return self.disconnect();
         }
-        if dialler.fate.admit(dialler.peer, acceptor.boot) == Err(Refusal::GivenUp) {
+        if dialler.fate.admit(dialler.peer, acceptor.boot) == Err(Refusal::Evicted) {
             self.tally.refused += 1;
             return self.crash(1);
         }

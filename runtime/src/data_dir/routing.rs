@@ -116,8 +116,9 @@ impl Source {
         let (logged, tables, mut all) = (protocol.logged.clone(), protocol.tables.clone(), Vec::new());
         let routing =
             |relation: &LoggedInfo| tables.iter().find(|table| table.tag == relation.tag).map(|t| t.routing);
-        let is_unrouted =
-            |l: &LoggedInfo| l.role == role && l.key > 0 && matches!(routing(l), Some(TableRouting::Unsaid));
+        let is_unrouted = |l: &LoggedInfo| {
+            l.role == role && l.key > 0 && matches!(routing(l), Some(TableRouting::Undeclared))
+        };
         let decides = if protocol.is_sharded { !logged.is_empty() } else { logged.iter().any(is_unrouted) };
         for request in protocol.requests.clone().into_iter().filter(|request| decides && request.role == role)
         {

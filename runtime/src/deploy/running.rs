@@ -16,7 +16,7 @@ use toml_edit::{Array, DocumentMut, Item, Table};
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Running {
     /// The supervisor's process id.
-    pub launcher_pid: u32,
+    pub supervisor_pid: u32,
     /// Where nodes listen, by [`NodeIndex`](anabranch_core::node::NodeIndex).
     pub addresses: Vec<SocketAddr>,
     /// The exit reason of each node that is not ready again, by node name.
@@ -41,7 +41,7 @@ impl Running {
         let addresses = file.get("addresses")?.as_array()?.iter().map(|text| text.as_str()?.parse().ok());
         let down = file.get("down").and_then(Item::as_table_like).into_iter().flat_map(|table| table.iter());
         Some(Running {
-            launcher_pid: file.get("launcher_pid")?.as_integer()?.try_into().ok()?,
+            supervisor_pid: file.get("launcher_pid")?.as_integer()?.try_into().ok()?,
             addresses: addresses.collect::<Option<Vec<SocketAddr>>>()?,
             down: down
                 .filter_map(|(node, why)| Some((node.to_string(), why.as_str()?.to_string())))
@@ -51,14 +51,14 @@ impl Running {
 
     /// Whether the supervisor is still running. A killed supervisor leaves its file behind.
     pub fn is_live(&self) -> bool {
-        let supervisor = nix::unistd::Pid::from_raw(self.launcher_pid as i32);
+        let supervisor = nix::unistd::Pid::from_raw(self.supervisor_pid as i32);
         nix::sys::signal::kill(supervisor, None) != Err(nix::errno::Errno::ESRCH)
     }
 
     /// Writes the running file atomically.
     pub fn write(&self, deployment_file: &Path) -> io::Result<()> {
         let mut file = DocumentMut::new();
-        file.insert("launcher_pid", i64::from(self.launcher_pid).into());
+        file.insert("launcher_pid", i64::from(self.supervisor_pid).into());
         file.insert("addresses", Array::from_iter(self.addresses.iter().map(ToString::to_string)).into());
         file.insert("down", Table::from_iter(&self.down).into());
         let text = format!("# Written while the deployment runs.\n{file}");

@@ -112,7 +112,7 @@ impl Driver {
                 busy_ms: store.busy_for().as_millis() as u64,
                 in_log: store.contested(),
             }),
-            pressed: self.host.is_pressed(),
+            pressed: self.host.has_backpressure(),
             full: self.host.is_full(),
             crowded: self.host.is_crowded(),
             in_doubt: self.host.is_in_doubt(),

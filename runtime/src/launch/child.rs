@@ -20,7 +20,7 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
         Ok(Exit::Stopped) => return 0,
         Ok(exit) => {
             match &exit {
-                Exit::GivenUp { .. } => print_line("behind"),
+                Exit::Evicted { .. } => print_line("behind"),
                 Exit::Superseded { by } if by == anabranch_core::host::DEPLOYMENT => print_line("left"),
                 _ => {}
             }

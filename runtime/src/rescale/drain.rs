@@ -104,5 +104,5 @@ pub(super) fn wait(data_dir: &Path, nodes: &[(String, Vec<String>)]) -> Result<(
 /// The error for a node that has rows in a table of messages in flight.
 pub(super) fn in_flight(node: &str, table: &str) -> RescaleError {
     let message = table.rsplit_once("_log").map_or(table, |(message, _)| message);
-    RescaleError::UnderWay { message: message.to_string(), node: node.to_string() }
+    RescaleError::InFlight { message: message.to_string(), node: node.to_string() }
 }

@@ -31,7 +31,7 @@ pub enum RescaleError {
         instance: String,
     },
     /// A node has `logged` messages in flight, which are not yet acknowledged.
-    UnderWay {
+    InFlight {
         /// The message's name.
         message: String,
         /// The sender.
@@ -96,7 +96,7 @@ impl fmt::Display for RescaleError {
                 "the partitions of {instance} disagree about `{table}`\n  \
                  help: let the nodes become idle before you stop them"
             ),
-            RescaleError::UnderWay { message, node } => write!(
+            RescaleError::InFlight { message, node } => write!(
                 f,
                 "{node} has `{message}` messages that are still in flight\n  \
                  help: let all nodes run without clients until they are idle, and stop them gracefully"

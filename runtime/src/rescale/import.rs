@@ -196,7 +196,7 @@ impl Target<'_> {
                     route(row).is_some_and(|by| partition_of(by, partitions) == self.position.partition)
                 });
             }
-            Some(TableRouting::Unsaid) if !rows.is_empty() => {
+            Some(TableRouting::Undeclared) if !rows.is_empty() => {
                 return Err(RescaleError::Unrouted { table, node: self.name(), rows: rows.len() });
             }
             _ => {}

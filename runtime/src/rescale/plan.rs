@@ -242,7 +242,7 @@ impl Planner<'_> {
             None => Section::Ordered,
         };
         let is_unrouted = match self.routing(role, name) {
-            Some(routing) => relation.key > 0 && matches!(routing, TableRouting::Unsaid),
+            Some(routing) => relation.key > 0 && matches!(routing, TableRouting::Undeclared),
             None => self
                 .protocol
                 .machines

@@ -142,7 +142,7 @@ impl<B: Behaviour> Mock<B> {
             role,
             durable: false,
             ghost: false,
-            routing: TableRouting::Unsaid,
+            routing: TableRouting::Undeclared,
             columns: vec![("n", U64)],
         };
         Descriptor {

@@ -120,7 +120,7 @@ fn a_receiver_that_falls_behind_is_evicted_and_restarted() {
         client.poll(Duration::from_millis(20), &mut done).expect("poll");
     }
     match cluster.crash(NodeIndex(1)) {
-        Some(Exit::GivenUp { by: Some(by) }) => assert_eq!(by, "front.0"),
+        Some(Exit::Evicted { by: Some(by) }) => assert_eq!(by, "front.0"),
         other => panic!("{other:?}"),
     }
     // Messages still in flight may get the next incarnation evicted too.

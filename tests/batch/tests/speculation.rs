@@ -32,7 +32,7 @@ fn speculation_is_invisible_to_clients() {
 
 #[test]
 fn forgotten_dependencies_are_visible_to_clients() {
-    let runtime = Runtime { breach: Some(Breach::Forgets), ..Runtime::default() };
+    let runtime = Runtime { breach: Some(Breach::ForgetDependencies), ..Runtime::default() };
     let wrong = compared(runtime, 300).find_map(|(_, came)| came.wrong).expect("the bug is detected");
     assert!(wrong.contains("under group commit no client sees this history"), "{wrong}");
 }

@@ -147,9 +147,9 @@ impl Check for AllWorked {
     fn rest_us(&self) -> u64 {
         20_000_000
     }
-    fn told(&mut self, _: u32, event: &str, row: &[Value]) {
-        let told = if event == "took" { &mut self.took } else { &mut self.worked };
-        told.insert(row[0].clone());
+    fn on_event(&mut self, _: u32, event: &str, row: &[Value]) {
+        let seen = if event == "took" { &mut self.took } else { &mut self.worked };
+        seen.insert(row[0].clone());
     }
     fn end(&mut self, _: &RunEnd<'_>) -> Result<(), String> {
         if self.took == self.worked {

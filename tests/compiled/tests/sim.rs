@@ -126,8 +126,9 @@ fn atomic_commitment_counts_for_each_node() {
     let judged = |times: [i128; 3]| {
         let mut check = AtomicCommit::maker("commit", "applied", 1, "participant")();
         for (node, times) in (1..).zip(times) {
-            (0..times)
-                .for_each(|txn| check.told(node, "applied", &[Value::Int(txn), end.args(call).remove(0)]));
+            (0..times).for_each(|txn| {
+                check.on_event(node, "applied", &[Value::Int(txn), end.args(call).remove(0)])
+            });
         }
         check.end(&RunEnd { calls: &[call.clone(), call.clone()], ..end }).is_ok()
     };

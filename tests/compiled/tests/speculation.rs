@@ -136,7 +136,10 @@ fn a_runtime_that_breaks_a_rule_is_caught() {
         ("reports records as durable too early", Runtime { releases_early: true, ..Runtime::default() }),
         ("lacks its last durable record", Runtime { loses_a_record: true, ..Runtime::default() }),
         ("hides what it has lost", Runtime { hides_losses: true, ..Runtime::default() }),
-        ("forgets its dependencies", Runtime { breach: Some(Breach::Forgets), ..Runtime::default() }),
+        (
+            "forgets its dependencies",
+            Runtime { breach: Some(Breach::ForgetDependencies), ..Runtime::default() },
+        ),
     ];
     let faults = Faults::none().with(Kind::Power, 3.0).with(Kind::Disk, 2.0).with(Kind::Partition, 2.0);
     let mut escaped = Vec::new();

@@ -75,14 +75,15 @@ fn compare(program: &Protocol, derivation: &Derivation, options: &Options) -> (O
         of_sources(program, &derivation.protocol, &items, &Options { only_settled, ..options.clone() })
     };
     // A search of interleavings takes minutes if messages circulate for ever.
-    let goes_on = |checked: &Checked| {
+    let continues = |checked: &Checked| {
         !options.only_settled
             && checked
                 .settled
                 .as_ref()
                 .is_some_and(|settled| settled.omitted.iter().all(|(what, _)| what != "some steps"))
     };
-    let Ok(checked) = run(true).and_then(|checked| if goes_on(&checked) { run(false) } else { Ok(checked) })
+    let Ok(checked) =
+        run(true).and_then(|checked| if continues(&checked) { run(false) } else { Ok(checked) })
     else {
         return (Outcome::Inconclusive, String::new());
     };

@@ -173,9 +173,9 @@ impl Properties {
             let mut all = negated.into_iter();
             return all.all(|atom| !self.any(atom, states, &found)) && enough(found);
         };
-        let mut go_on = |found| self.search(body, next + 1, done, states, found, enough);
+        let mut search_rest = |found| self.search(body, next + 1, done, states, found, enough);
         match literal {
-            _ if done == Some(next) => go_on(found),
+            _ if done == Some(next) => search_rest(found),
             Literal::Atom(atom) if atom.negated => {
                 // A negated atom guards the expressions after it, unless it must wait for one of their variables.
                 let is_bound = |pattern: &Pattern| match pattern {
@@ -184,17 +184,17 @@ impl Properties {
                     Pattern::Wild(_) | Pattern::Value(_) => true,
                 };
                 !(atom.args.iter().chain(&atom.at).all(is_bound) && self.any(atom, states, &found))
-                    && go_on(found)
+                    && search_rest(found)
             }
             Literal::Atom(atom) => {
                 self.instances(atom).iter().enumerate().any(|(i, row)| {
                     let mut more = found.clone();
                     more.picks.push(i);
-                    atom.args.iter().zip(row).all(|(p, v)| self.unify(p, v, &mut more)) && go_on(more)
+                    atom.args.iter().zip(row).all(|(p, v)| self.unify(p, v, &mut more)) && search_rest(more)
                 }) || states.iter().any(|state| {
                     self.candidates(atom, state, &found).any(|row| {
                         let mut more = found.clone();
-                        self.take(atom, state.position, row, &mut more) && go_on(more)
+                        self.take(atom, state.position, row, &mut more) && search_rest(more)
                     })
                 })
             }
@@ -207,19 +207,19 @@ impl Properties {
                         more.totals.push(self.aggregate(a, states, &more));
                     }
                 }
-                go_on(more)
+                search_rest(more)
             }
             Literal::Let(pattern, e) => {
                 let value = self.eval(e, states, &found);
                 let mut more = found;
-                self.unify(pattern, &value, &mut more) && go_on(more)
+                self.unify(pattern, &value, &mut more) && search_rest(more)
             }
             Literal::For(pattern, e) => {
                 let Value::List(items) = self.eval(e, states, &found) else { panic!("`for` on no list") };
                 items.iter().enumerate().any(|(i, item)| {
                     let mut more = found.clone();
                     more.picks.push(i);
-                    self.unify(pattern, item, &mut more) && go_on(more)
+                    self.unify(pattern, item, &mut more) && search_rest(more)
                 })
             }
         }

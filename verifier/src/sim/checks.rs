@@ -49,7 +49,7 @@ impl Check for AtomicCommit {
         30_000_000 // a node in doubt retries within ten seconds, and may need several attempts
     }
 
-    fn told(&mut self, node: u32, event: &str, row: &[Value]) {
+    fn on_event(&mut self, node: u32, event: &str, row: &[Value]) {
         if event == self.event {
             self.applied
                 .entry(row[self.column].clone())

@@ -149,15 +149,15 @@ impl World<'_> {
         // If rules react to a client that has gone, some clients leave early: at once, or after up to a second.
         let mut rng = Rng::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
         let leaves = self.shapes.request(tag).gone.is_some() && rng.percent(20);
-        let patience = if leaves {
-            (1 << rng.within(4, 20)).min(plan.patience_us / 2)
+        let timeout = if leaves {
+            (1 << rng.within(4, 20)).min(plan.timeout_us / 2)
         } else {
-            plan.patience_at(now, self.shapes.request(tag).resend)
+            plan.timeout_at(now, self.shapes.request(tag).resend)
         };
-        let patience = Duration::from_micros(patience);
+        let timeout = Duration::from_micros(timeout);
         let state = &mut self.clients[client as usize];
         state.calls.push(call);
-        state.core.submit(tag, &args, route, number, patience, Duration::from_micros(now));
+        state.core.submit(tag, &args, route, number, timeout, Duration::from_micros(now));
         self.client_moves(client);
     }
 

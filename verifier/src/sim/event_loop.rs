@@ -276,8 +276,8 @@ impl<'a> World<'a> {
                 self.checks.hold(at);
             }
             // A property may allow more time than the plan does.
-            let goes_on = || rest_until < u64::MAX && self.checks.needs(at);
-            if at > rest_until || at > last && !goes_on() {
+            let continues = || rest_until < u64::MAX && self.checks.needs(at);
+            if at > rest_until || at > last && !continues() {
                 break;
             }
             if self.outcome.events >= self.most_events {
@@ -298,7 +298,7 @@ impl<'a> World<'a> {
             }
             if rest_until == u64::MAX && self.busy == 0 && self.settled {
                 self.checks.rest_us = self.now_us;
-                rest_until = self.now_us + self.checks.patience_us().max(self.plan.vary.silence_us);
+                rest_until = self.now_us + self.checks.timeout_us().max(self.plan.vary.silence_us);
                 checked_us = self.now_us;
             }
             // Stop when idle. Otherwise heartbeats would keep the run going for as long as a property allows.

@@ -47,7 +47,8 @@ pub struct Counterexample {
     /// The run's faults.
     pub faults: Vec<Fault>,
     /// The clients' timeout, in virtual microseconds.
-    pub(crate) patience_us: u64,
+    #[serde(rename = "patience_us")]
+    pub(crate) timeout_us: u64,
     /// How long a run may last after its faults.
     pub settle_us: u64,
     /// Requests that may stay unanswered.
@@ -154,7 +155,7 @@ impl Counterexample {
             runtime: plan.runtime,
             clients: plan.clients.iter().map(|script| script.iter().map(request).collect()).collect(),
             faults: plan.faults.clone(),
-            patience_us: plan.patience_us,
+            timeout_us: plan.timeout_us,
             settle_us: plan.settle_us,
             may_wait: protocol
                 .requests
@@ -270,7 +271,7 @@ impl Counterexample {
             faults: self.faults.clone(),
             calm_us: calm_us(&self.faults),
             settle_us: self.settle_us,
-            patience_us: self.patience_us,
+            timeout_us: self.timeout_us,
             vary: self.vary,
             runtime: self.runtime,
         })

@@ -389,10 +389,10 @@ impl World<'_> {
         config.requests_per_round =
             Some(self.plan.vary.requests_per_tick).filter(|&n| n > 0 && self.plan.vary.batches);
         config.stateless = Catalog::of(self.protocol, position.role).is_empty();
-        let is_arbiter = self.plan.vary.cuts_off
+        let is_fencing_coordinator = self.plan.vary.cuts_off
             && (0..self.nodes()).find(|&n| self.plan.vary.role_speculates(self.role(n))) == Some(node);
         // Leave the extent unset if a bug is injected into the runtime, so that the bug becomes visible to clients.
-        if (!config.stateless || is_arbiter)
+        if (!config.stateless || is_fencing_coordinator)
             && !self.plan.runtime.releases_early
             && self.plan.runtime.breach.is_none()
         {
@@ -537,7 +537,7 @@ impl World<'_> {
                 return self
                     .violation("repeated", format!("{}: {}", self.place(node), Exit::<LogError>::Differs));
             }
-            Err(exit @ Exit::CutOff { record }) => {
+            Err(exit @ Exit::Fenced { record }) => {
                 self.trace_note(format!("{} exits: {exit}", self.place(node)));
                 self.outcome.cut_off += 1;
                 self.checks.cut_off_us.push(self.now_us);
@@ -565,7 +565,7 @@ impl World<'_> {
                 }
                 return self.crash(node, false, 0);
             }
-            Err(exit @ Exit::GivenUp { .. }) => {
+            Err(exit @ Exit::Evicted { .. }) => {
                 self.trace_note(format!("{} exits: {exit}", self.place(node)));
                 return self.crash(node, false, 1000);
             }

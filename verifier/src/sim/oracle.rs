@@ -31,7 +31,7 @@ pub trait Check {
         false
     }
     /// Called when a node delivers a durable event to the application.
-    fn told(&mut self, _node: u32, _event: &str, _row: &[Value]) {}
+    fn on_event(&mut self, _node: u32, _event: &str, _row: &[Value]) {}
     /// Called at the end of the run. Returns an error for a violation.
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String>;
 }
@@ -131,8 +131,8 @@ pub(super) struct Checks<'p> {
     pub(crate) cut_off_us: Vec<u64>,
     /// When the last node stopped by a fault restarted. A crash that waits for a crash point ends later than planned.
     pub(crate) back_us: u64,
-    patience_us: u64,
-    /// The part of `patience_us` that must pass even if every `eventually` holds.
+    timeout_us: u64,
+    /// The part of `timeout_us` that must pass even if every `eventually` holds.
     least_us: u64,
     /// Rows passed to properties, as a measure of the cost of checking.
     pub(crate) checking_cost: u64,
@@ -157,8 +157,8 @@ impl<'p> Checks<'p> {
     ) -> Checks<'p> {
         let positions = (0..layout.nodes()).filter_map(|n| layout.position(NodeIndex(n))).collect();
         let mut reads = vec![Vec::new(); layout.roles.len()];
-        let mut patience_us = own.iter().map(|check| check.rest_us()).max().unwrap_or(0).max(50_000);
-        let (mut least_us, mut ghosts) = (patience_us, false);
+        let mut timeout_us = own.iter().map(|check| check.rest_us()).max().unwrap_or(0).max(50_000);
+        let (mut least_us, mut ghosts) = (timeout_us, false);
         if let Some(properties) = properties {
             for &rel in properties.reads() {
                 let relation = properties.protocol().relation(rel);
@@ -170,7 +170,7 @@ impl<'p> Checks<'p> {
             for i in 0..properties.len() {
                 if let PropertyKind::Eventually { within_ms, always } = properties.of(i).1 {
                     // With `always`, the property must also have time to stop holding.
-                    patience_us = patience_us.max(within_ms * 1000 * (1 + u64::from(always)));
+                    timeout_us = timeout_us.max(within_ms * 1000 * (1 + u64::from(always)));
                     least_us = least_us.max(within_ms * 2000 * u64::from(always));
                 }
             }
@@ -191,7 +191,7 @@ impl<'p> Checks<'p> {
             answers,
             cut_off_us: Vec::new(),
             back_us: 0,
-            patience_us,
+            timeout_us,
             least_us,
             checking_cost: 0,
             since_us: BTreeMap::new(),
@@ -219,8 +219,8 @@ impl<'p> Checks<'p> {
     }
 
     /// How long the run continues once clients are done and faults have stopped.
-    pub(crate) fn patience_us(&self) -> u64 {
-        self.patience_us
+    pub(crate) fn timeout_us(&self) -> u64 {
+        self.timeout_us
     }
 
     /// Whether a node stores all relations that properties read. If not (views that no rule probes), it must be traced.
@@ -334,7 +334,7 @@ impl<'p> Checks<'p> {
             return;
         }
         if let Ok((info, row)) = self.shapes.event(&mut Reader::new(bytes)) {
-            self.own.iter_mut().for_each(|check| check.told(node, info.name, &row));
+            self.own.iter_mut().for_each(|check| check.on_event(node, info.name, &row));
         }
     }
 

@@ -101,7 +101,7 @@ fn responses(
         // The run ends before any node restarts.
         calm_us: end_us,
         settle_us: 0,
-        patience_us: wait_us,
+        timeout_us: wait_us,
         vary: steady,
         ..plain
     };

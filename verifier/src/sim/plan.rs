@@ -28,7 +28,7 @@ pub struct Shape {
     /// The time after the faults for clients to finish and for `eventually` properties to hold.
     pub settle_us: u64,
     /// The clients' timeout. It is extended if the protocol's timers take longer.
-    pub(crate) patience_us: u64,
+    pub(crate) timeout_us: u64,
     /// The kinds of faults.
     pub faults: Faults,
     /// Whether nodes speculate ([`Vary::speculates`]). `ANABRANCH_SPECULATIVE=1` makes this the default, so that all
@@ -52,7 +52,7 @@ impl Default for Shape {
             requests: 60,
             span_us: 1_500_000,
             settle_us: 60_000_000,
-            patience_us: 10_000_000,
+            timeout_us: 10_000_000,
             faults: Faults::all(),
             speculates: std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1"),
             deployed: None,
@@ -221,7 +221,7 @@ pub struct Plan {
     /// The maximum time that the run continues after `calm_us`.
     pub settle_us: u64,
     /// The clients' timeout.
-    pub(crate) patience_us: u64,
+    pub(crate) timeout_us: u64,
     /// The variation apart from faults.
     pub vary: Vary,
     /// Bugs injected into the runtime.
@@ -270,7 +270,7 @@ impl Plan {
         );
         pace.leap(&mut faults, &mut Rng::part(seed, 20));
         let calm_us = calm_us(&faults);
-        let patience_us = shape.patience_us.max(2 * pace.whole_us());
+        let timeout_us = shape.timeout_us.max(2 * pace.whole_us());
         let roles = layout.roles.len();
         // Only in slow runs can requests coincide with the longer timers.
         let together = Rng::part(seed, 11).percent(if span.slow { 66 } else { 33 });
@@ -294,10 +294,10 @@ impl Plan {
         };
         // Each request may take a client's whole timeout.
         let slowest = |asks: &Vec<Ask>| {
-            asks.iter().map(|ask| ask.think_us + vary.wait_for_timer_us() + patience_us).sum::<u64>()
+            asks.iter().map(|ask| ask.think_us + vary.wait_for_timer_us() + timeout_us).sum::<u64>()
         };
         let busy_us = clients.iter().map(slowest).max().unwrap_or(0);
-        let settle_us = shape.settle_us.max(2 * span_us + busy_us + patience_us);
+        let settle_us = shape.settle_us.max(2 * span_us + busy_us + timeout_us);
         Plan {
             seed,
             layout,
@@ -306,7 +306,7 @@ impl Plan {
             faults,
             calm_us,
             settle_us,
-            patience_us,
+            timeout_us,
             vary,
             runtime: shape.runtime,
         }
@@ -332,7 +332,7 @@ impl Plan {
     /// If the client retries, or no remaining fault can lose the request, a response is due once the faults have ended,
     /// so the timeout starts then. If the faults go on for long, clients time out in the meantime, which must be tested
     /// too.
-    pub(super) fn patience_at(&self, now_us: u64, repeats: bool) -> u64 {
+    pub(super) fn timeout_at(&self, now_us: u64, repeats: bool) -> u64 {
         let may_lose = |fault: &Fault| match fault.what {
             FaultKind::Crash { point, .. } if point != Point::Now => true,
             FaultKind::Crash { .. } | FaultKind::Replace { .. } | FaultKind::Partition { .. } => {
@@ -346,14 +346,14 @@ impl Plan {
             _ => 0,
         });
         let left = (self.calm_us + overhang.max().unwrap_or(0)).saturating_sub(now_us);
-        let is_owed = left <= self.patience_us && (repeats || !self.faults.iter().any(may_lose));
-        self.patience_us + if is_owed { left } else { 0 }
+        let is_owed = left <= self.timeout_us && (repeats || !self.faults.iter().any(may_lose));
+        self.timeout_us + if is_owed { left } else { 0 }
     }
 
     /// How long a request must have been unobstructed to count as unanswered. A client that retries stops after half of
     /// [`REMEMBERED_FOR`] regardless of its timeout, and faults may have used some of that time.
     pub(super) fn overdue_us(&self, repeats: bool) -> u64 {
-        self.patience_us.min(if repeats { REMEMBERED_FOR.as_micros() as u64 * 2 / 5 } else { u64::MAX })
+        self.timeout_us.min(if repeats { REMEMBERED_FOR.as_micros() as u64 * 2 / 5 } else { u64::MAX })
     }
 
     /// Recomputes `calm_us` after the faults have changed.

@@ -200,7 +200,7 @@ impl VisitMut for Guards<'_> {
                     break;
                 }),
             )),
-            Expr::Loop(e) => Some((&mut e.body, quote!(__fault.go_on();))),
+            Expr::Loop(e) => Some((&mut e.body, quote!(__fault.count_iteration();))),
             _ => None,
         };
         if let Some((body, first)) = head {
@@ -245,7 +245,7 @@ impl VisitMut for Guards<'_> {
         self.visit_expr_mut(&mut closure.body);
         if self.found {
             let body = &closure.body;
-            *closure.body = Expr::Verbatim(quote!({ __fault.go_on(); #body }));
+            *closure.body = Expr::Verbatim(quote!({ __fault.count_iteration(); #body }));
         }
         self.found |= found;
         self.closures -= 1;

@@ -223,7 +223,7 @@ impl Cx<'_> {
                 (#tag, _) => { #delete }
             });
         }
-        let (mut runs, mut coming) = (quote!(), quote!());
+        let (mut runs, mut incoming) = (quote!(), quote!());
         let (mut images, mut loads) = (Vec::new(), Vec::new());
         for (id, machine) in self.durable_machines() {
             let runner = format_ident!("__machine{}", id.0);
@@ -269,7 +269,7 @@ impl Cx<'_> {
             loads.push(blamed(quote!(self.#runner.load_part(__part)), place));
             // As in a tick, buffered commands are applied after all snapshot loads of the record.
             runs.extend(blamed(quote!(self.#runner.run(|_, _| {});), place));
-            coming.extend(machine.part.map(|_| blamed(quote!(+ self.#runner.coming()), place)));
+            incoming.extend(machine.part.map(|_| blamed(quote!(+ self.#runner.incoming()), place)));
         }
         for rel in self.external_events().into_iter().filter(|rel| !self.is_called(*rel)) {
             let (tag, row_ty) = (self.tag(rel), self.row_ty(rel));
@@ -291,7 +291,7 @@ impl Cx<'_> {
                 __put(__out);
             }
             fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
-            fn coming_bytes(&self) -> u64 { 0 #coming }
+            fn incoming_snapshot_bytes(&self) -> u64 { 0 #incoming }
             fn restore(&mut self, __snapshot: __core::wal::SnapshotChunks) -> ::core::result::Result<(), __core::wire::WireError> {
                 __snapshot.replay(self, &[#(#images),*])
             }

@@ -176,7 +176,7 @@ impl Cx<'_> {
                     __out.lost.join(&self.__lost);
                     #output_external
                     if !self.__log.is_empty() {
-                        __core::wire::hand_over(&mut self.__log, &mut __out.log);
+                        __core::wire::move_bytes(&mut self.__log, &mut __out.log);
                     }
                     self.__minter.end();
                     Ok(())
@@ -200,7 +200,7 @@ impl Cx<'_> {
                     self.__keep_log = false;
                     self.__logging = false;
                 }
-                fn ids_drawn(&self) -> u64 { self.__minter.drawn() }
+                fn ids_generated(&self) -> u64 { self.__minter.generated() }
                 fn skip_ids(&mut self, __upto: u64) { self.__minter.skip(__upto); }
                 fn fork(&self) -> ::std::boxed::Box<dyn __core::node::Node> {
                     use ::core::clone::Clone as _;

@@ -167,7 +167,7 @@ pub fn request(relation: &Relation, is_sharded: bool) -> TokenStream {
 /// A table's routing.
 pub fn table(relation: &Relation) -> TokenStream {
     let routing = match &relation.routing {
-        None => return quote!(__core::node::TableRouting::Unsaid),
+        None => return quote!(__core::node::TableRouting::Undeclared),
         Some(Routing::All) => return quote!(__core::node::TableRouting::All),
         Some(routing) => routing,
     };

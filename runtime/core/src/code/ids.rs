@@ -21,7 +21,7 @@ pub struct Minter {
     seed: u64,
     /// The counter value of each id of this tick whose binding may recur, by a stable hash of call site and binding. If
     /// ids are hashes, it holds how often each hash was generated.
-    drawn: BTreeMap<u64, u64>,
+    generated: BTreeMap<u64, u64>,
 }
 
 impl Minter {
@@ -36,7 +36,7 @@ impl Minter {
             counter: 0,
             ids: setup.ids,
             seed: 0,
-            drawn: BTreeMap::new(),
+            generated: BTreeMap::new(),
         }
     }
     /// Evaluates the `unique()` call `hole` of the expression `leaf`, for a binding that occurs once in the tick.
@@ -58,7 +58,7 @@ impl Minter {
             // simulation would hide the bug.
             Ids::Hashed | Ids::Seeded => {
                 let hash = self.hash(leaf, hole, binding);
-                let times = self.drawn.entry(hash).or_default();
+                let times = self.generated.entry(hash).or_default();
                 hash.wrapping_add(std::mem::replace(times, *times + 1))
             }
         };
@@ -96,18 +96,18 @@ impl Minter {
             return Id { route, node: self.node, serial: self.hash(leaf, hole, binding) };
         }
         let key = random(self.tick, leaf, hole, binding);
-        if let Some(&count) = self.drawn.get(&key) {
+        if let Some(&count) = self.generated.get(&key) {
             return self.counted(route, count);
         }
         let id = self.unique(leaf, hole, route, |_| {});
-        self.drawn.insert(key, self.counter);
+        self.generated.insert(key, self.counter);
         id
     }
     /// The high-water mark: the number of ids generated, or of ticks if ids depend on the tick number.
-    pub fn drawn(&self) -> u64 {
+    pub fn generated(&self) -> u64 {
         self.counter.max(self.tick)
     }
-    /// Advances the counters to at least `upto`, a value of [`Minter::drawn`].
+    /// Advances the counters to at least `upto`, a value of [`Minter::generated`].
     pub fn skip(&mut self, upto: u64) {
         (self.counter, self.tick) = (self.counter.max(upto), self.tick.max(upto));
     }
@@ -120,8 +120,8 @@ impl Minter {
     #[inline]
     pub fn end(&mut self) {
         self.tick += 1;
-        if !self.drawn.is_empty() {
-            self.drawn.clear();
+        if !self.generated.is_empty() {
+            self.generated.clear();
         }
     }
 }
@@ -137,7 +137,7 @@ pub fn random(seed: u64, leaf: u32, hole: u64, binding: impl FnOnce(&mut StableH
 
 /// Whether a lazy `forget` rule ([`crate::node::Node::lazy`]) sees the fact that gives this row's key; otherwise it
 /// never does. True for half of the keys, and the same for every evaluator of the tick.
-pub fn forgets(seed: u64, relation: u32, key: impl FnOnce(&mut StableHasher)) -> bool {
+pub fn lazy_forget_applies(seed: u64, relation: u32, key: impl FnOnce(&mut StableHasher)) -> bool {
     random(seed, u32::MAX, u64::from(relation), key) & 1 == 1
 }
 

@@ -118,7 +118,7 @@ impl Backpressure {
     }
 
     #[inline]
-    pub fn is_pressed(&self) -> bool {
+    pub fn has_backpressure(&self) -> bool {
         self.pressed
     }
 
@@ -180,7 +180,7 @@ impl Backpressure {
     /// Whether the peer's backpressure keeps this node from taking requests.
     pub fn delays<S: Sock>(&self, peer: u32, cluster: &Cluster<S>, now: Duration) -> bool {
         self.receivers[peer as usize].pressed
-            && cluster.net.links.connection(peer).is_some_and(|link| link.is_lively(now))
+            && cluster.net.links.connection(peer).is_some_and(|link| link.is_responsive(now))
             && !(self.receivers[peer as usize].has_lagged(now) && self.is_dispensable(peer, cluster))
     }
 

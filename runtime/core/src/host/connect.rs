@@ -347,8 +347,10 @@ impl<O: Environment> Host<O> {
         if let (With::Client(slot), Some(_), Some(ms)) =
             (link.with(), self.config.request_time, self.clock.agreed_ms())
         {
-            link.conn
-                .push(self.net.clients[slot].stream.beat(self.backpressure.is_pressed()), &ms.to_le_bytes());
+            link.conn.push(
+                self.net.clients[slot].stream.beat(self.backpressure.has_backpressure()),
+                &ms.to_le_bytes(),
+            );
         }
         let Some(peer) = peer else { return };
         if let Some(speculation) = &self.speculation {
@@ -357,7 +359,7 @@ impl<O: Environment> Host<O> {
         let clock = self.config.numbers_are_timestamps.then(|| self.clock.wall_ms().to_le_bytes().to_vec());
         let confirmation = self.barrier.confirmation(peer, &self.net.peers, &self.members);
         for payload in [clock, confirmation, self.history_report(peer)].into_iter().flatten() {
-            link.conn.push(self.net.peers[peer].stream.beat(self.backpressure.is_pressed()), &payload);
+            link.conn.push(self.net.peers[peer].stream.beat(self.backpressure.has_backpressure()), &payload);
         }
     }
 
@@ -399,8 +401,8 @@ impl<O: Environment> Host<O> {
         }
         let last = self.net.peers.last_incarnation(peer, self.directory());
         if let Some(last) = last.filter(|last| last.boot != boot) {
-            let is_lively = self.net.links.connection(peer).is_some_and(|link| link.is_lively(now));
-            if incarnation == last.incarnation && is_lively {
+            let is_responsive = self.net.links.connection(peer).is_some_and(|link| link.is_responsive(now));
+            if incarnation == last.incarnation && is_responsive {
                 return Err(Refusal::Double);
             }
             // Each start in a data directory has a greater number. So the same number means another directory.
@@ -416,11 +418,11 @@ impl<O: Environment> Host<O> {
             }
             // Dependencies name incarnations, so the peer must restart with a greater number.
             if earlier && self.speculation.is_some() {
-                return Err(Refusal::GivenUp);
+                return Err(Refusal::Evicted);
             }
         }
         if self.speculation.as_ref().is_some_and(|speculation| speculation.knows_later(peer, incarnation)) {
-            return Err(Refusal::GivenUp);
+            return Err(Refusal::Evicted);
         }
         self.handshakes.must_exit |=
             state.fate.is_evicted(Some(boot)) && self.cluster().most_are_behind(peer);
@@ -461,7 +463,7 @@ impl<O: Environment> Host<O> {
         self.durability.forget_peer(peer);
         let (node, peer) = (self.config.name(), self.config.name_of(peer));
         tracing::error!(%node, %peer, "the peer disagrees about which messages were exchanged, and must restart");
-        Err(Refusal::GivenUp)
+        Err(Refusal::Evicted)
     }
 
     fn connected(&mut self, link: &mut Link<O::Sock>, peer: u32, now: Duration) {
@@ -661,7 +663,7 @@ impl<O: Environment> Host<O> {
         self.count_refusal(&refusal);
         let by = self.config.name_of(peer).to_string();
         match refusal {
-            Refusal::GivenUp | Refusal::Dropped { .. } => return Err(Exit::GivenUp { by: Some(by) }),
+            Refusal::Evicted | Refusal::Dropped { .. } => return Err(Exit::Evicted { by: Some(by) }),
             Refusal::Superseded => return Err(Exit::Superseded { by }),
             // Only versions without the restart barrier send this.
             Refusal::Outlived if !self.is_waiting() => return Err(Exit::Outlived { fellow: by }),

@@ -10,7 +10,7 @@ pub enum Exit<E> {
     /// The program broke one of its own rules.
     Broken(Broken),
     /// Messages were dropped. To the protocol, that must look like a crash of their receiver or sender.
-    GivenUp {
+    Evicted {
         /// The node that dropped them, or `None` if this node did.
         by: Option<String>,
     },
@@ -21,7 +21,7 @@ pub enum Exit<E> {
     },
     /// The node was fenced: the other nodes have continued without the end of its WAL, which it must discard before it
     /// restarts.
-    CutOff {
+    Fenced {
         /// The last record that is kept.
         record: u64,
     },
@@ -46,10 +46,10 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Exit::Broken(broken) => write!(f, "the program broke its own rules: {broken}"),
-            Exit::GivenUp { by: Some(by) } => {
+            Exit::Evicted { by: Some(by) } => {
                 write!(f, "fell too far behind: {by} dropped messages to this node, which must be restarted")
             }
-            Exit::GivenUp { by: None } => f.write_str(
+            Exit::Evicted { by: None } => f.write_str(
                 "most nodes of a role have not accepted this node's messages, so its own network link \
                  may be at fault: it dropped the messages, and must be restarted",
             ),
@@ -71,7 +71,7 @@ impl<E: fmt::Display> fmt::Display for Exit<E> {
                      directories"
                 )
             }
-            Exit::CutOff { record } => write!(
+            Exit::Fenced { record } => write!(
                 f,
                 "this node was fenced, because it or its disk was silent for too long: the other nodes \
                  continued without its changes after WAL record {record}, so it discards those changes \

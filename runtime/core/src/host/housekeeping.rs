@@ -63,7 +63,7 @@ impl<O: Environment> Host<O> {
         }
         // A suspended node may not have run the tick that delivers the durable events that it has recovered.
         if !self.outside.is_volatile()
-            && self.outside.wants_snapshot(self.node.coming_bytes())
+            && self.outside.wants_snapshot(self.node.incoming_snapshot_bytes())
             && self.durability.prepare_snapshot()
             && !self.is_suspended()
             // After a restart, only the WAL shows where replicas differ.
@@ -99,8 +99,10 @@ impl<O: Environment> Host<O> {
             let Some(link) = self.net.links.get_mut(number).filter(|_| payloads != [None, None]) else {
                 continue;
             };
-            let beat =
-                Header { durable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
+            let beat = Header {
+                durable: self.durability.durable(),
+                ..stream.beat(self.backpressure.has_backpressure())
+            };
             payloads.iter().flatten().for_each(|payload| link.conn.push(beat, payload));
             self.flush(number, now);
         }
@@ -157,8 +159,10 @@ impl<O: Environment> Host<O> {
         };
         if !link.conn.blocked && (idle || stream.unacknowledged_bytes() > 0) {
             // With the durable position, peers also detect the loss of records that only clients have observed.
-            let beat =
-                Header { durable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
+            let beat = Header {
+                durable: self.durability.durable(),
+                ..stream.beat(self.backpressure.has_backpressure())
+            };
             link.conn.push(beat, &[]);
             self.flush(number, now);
         }
@@ -187,7 +191,7 @@ impl<O: Environment> Host<O> {
     fn evict(&mut self, peer: u32, now: Duration) -> Result<(), Exit<O::Error>> {
         let connected = self.net.links.connection(peer).and(self.net.peers[peer].boot);
         if connected.is_some() && self.cluster().most_are_behind(peer) {
-            return Err(Exit::GivenUp { by: None });
+            return Err(Exit::Evicted { by: None });
         }
         let state = &mut self.net.peers[peer];
         if !state.is_evicted() {
@@ -199,7 +203,7 @@ impl<O: Environment> Host<O> {
         state.fate.evict(&mut state.stream, connected, now);
         self.durability.forget_peer(peer);
         if let Some(link) = self.net.links.connection_mut(peer).filter(|_| connected.is_some()) {
-            link.conn.push(Header::side(Kind::Reject), &Refusal::GivenUp.encode());
+            link.conn.push(Header::side(Kind::Reject), &Refusal::Evicted.encode());
             let _ = link.conn.flush(None, now);
         }
         self.disconnect(peer, now);

@@ -57,7 +57,7 @@ impl<S> Link<S> {
     }
 
     /// Whether something has arrived recently enough for the other end to count as alive.
-    pub(crate) fn is_lively(&self, now: Duration) -> bool {
+    pub(crate) fn is_responsive(&self, now: Duration) -> bool {
         now.saturating_sub(self.conn.last_heard) < 2 * PROGRESS_TIMEOUT
     }
 

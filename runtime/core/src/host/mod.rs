@@ -171,7 +171,7 @@ impl<O: Environment> Host<O> {
             return Err(Exit::Outlived { fellow: self.config.name_of(member).into() });
         }
         if self.handshakes.must_exit() {
-            return Err(Exit::GivenUp { by: None });
+            return Err(Exit::Evicted { by: None });
         }
         if self.members.has_news() {
             self.adopt_directory(now)?;
@@ -330,8 +330,8 @@ impl<O: Environment> Host<O> {
     }
 
     /// Whether this node applies backpressure, so that no node takes requests.
-    pub fn is_pressed(&self) -> bool {
-        self.backpressure.is_pressed()
+    pub fn has_backpressure(&self) -> bool {
+        self.backpressure.has_backpressure()
     }
 
     /// Whether the journal and the held messages of a speculating node have reached their limit.

@@ -286,7 +286,7 @@ impl<O: Environment> Host<O> {
                     }
                     let stream = &mut self.net.peers[peer].stream;
                     if stream.unacknowledged_bytes() > ACK_BYTES {
-                        link.conn.push(stream.beat(self.backpressure.is_pressed()), &[]);
+                        link.conn.push(stream.beat(self.backpressure.has_backpressure()), &[]);
                         self.net.peers.mark_dirty(peer);
                     }
                 }
@@ -300,7 +300,7 @@ impl<O: Environment> Host<O> {
                         return Ok(true);
                     }
                     if stream.unacknowledged_bytes() > ACK_BYTES {
-                        link.conn.push(stream.beat(self.backpressure.is_pressed()), &[]);
+                        link.conn.push(stream.beat(self.backpressure.has_backpressure()), &[]);
                         self.net.clients.mark_dirty(slot);
                     }
                 }

@@ -27,7 +27,7 @@ impl<O: Environment> Host<O> {
                 if stream.has_room(batch.bytes.len(), soft) {
                     stream.payload(Kind::Messages).extend_from_slice(&batch.bytes);
                 } else {
-                    let (mut start, pressed) = (0, self.backpressure.is_pressed());
+                    let (mut start, pressed) = (0, self.backpressure.has_backpressure());
                     for &end in &batch.ends {
                         let message = &batch.bytes[start..end as usize];
                         start = end as usize;
@@ -69,7 +69,7 @@ impl<O: Environment> Host<O> {
         if self.net.peers[to].stream.open_len() == 0 {
             self.net.peers.mark_dirty(to);
         }
-        let (stream, pressed) = (&mut self.net.peers[to].stream, self.backpressure.is_pressed());
+        let (stream, pressed) = (&mut self.net.peers[to].stream, self.backpressure.has_backpressure());
         if let Some(speculation) = self.speculation.as_mut().filter(|speculation| speculation.with(to)) {
             speculation.ahead.sends(messages);
             self.counters.frames_out += stream.headed(&self.steps.head, pressed);
@@ -93,7 +93,8 @@ impl<O: Environment> Host<O> {
         }
         for to in to.iter() {
             if self.address(to, &all, run.ends.len()) {
-                let (stream, pressed) = (&mut self.net.peers[to].stream, self.backpressure.is_pressed());
+                let (stream, pressed) =
+                    (&mut self.net.peers[to].stream, self.backpressure.has_backpressure());
                 for pieces in &payloads {
                     self.counters.frames_out += stream.put_shared(Kind::Messages, pieces, soft, pressed);
                 }
@@ -105,7 +106,7 @@ impl<O: Environment> Host<O> {
     fn reply(&mut self, replies: &[Reply], soft: usize) {
         // The responses wait for a client that has not connected yet, or reconnects.
         let slot = self.net.clients.open(replies[0].req.session, self.clock.now());
-        let (client, pressed) = (&mut self.net.clients[slot], self.backpressure.is_pressed());
+        let (client, pressed) = (&mut self.net.clients[slot], self.backpressure.has_backpressure());
         if client.banned {
             return;
         }
@@ -242,7 +243,7 @@ impl<O: Environment> Host<O> {
     }
 
     pub(super) fn close_frames(&mut self) {
-        let (pressed, changed) = (self.backpressure.is_pressed(), self.durability.changed());
+        let (pressed, changed) = (self.backpressure.has_backpressure(), self.durability.changed());
         let position =
             if self.speculation.is_some() { self.durability.durable() } else { self.durability.appended() };
         self.net.peers.each_dirty(|peer, stream| {
@@ -279,12 +280,13 @@ impl<O: Environment> Host<O> {
     }
 
     fn update_backpressure(&mut self, now: Duration) {
-        let (before, unsynced, full) = (self.is_pressed(), self.outside.unsynced_bytes(), self.is_full());
+        let (before, unsynced, full) =
+            (self.has_backpressure(), self.outside.unsynced_bytes(), self.is_full());
         let cluster = Cluster { config: &self.config, net: &self.net, members: &self.members };
         let longest = self.backpressure.update(&cluster, unsynced, full, now);
         self.counters.queued_peak = self.counters.queued_peak.max(longest as u64);
-        self.counters.pressed_rounds += u64::from(self.is_pressed());
-        if before != self.is_pressed() {
+        self.counters.pressed_rounds += u64::from(self.has_backpressure());
+        if before != self.has_backpressure() {
             self.announce_backpressure();
         }
     }
@@ -293,7 +295,7 @@ impl<O: Environment> Host<O> {
     fn announce_backpressure(&mut self) {
         for peer in self.net.peers.numbers() {
             if let Some(link) = self.net.links.connection_mut(peer) {
-                link.conn.push(self.net.peers[peer].stream.beat(self.backpressure.is_pressed()), &[]);
+                link.conn.push(self.net.peers[peer].stream.beat(self.backpressure.has_backpressure()), &[]);
                 self.net.peers.mark_dirty(peer);
             }
         }

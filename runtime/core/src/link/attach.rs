@@ -63,7 +63,7 @@ impl Eviction {
             Some(at) => self.suspect = Some((theirs, at)),
             None => {}
         }
-        if self.refused == Some(theirs) { Err(Refusal::GivenUp) } else { Ok(()) }
+        if self.refused == Some(theirs) { Err(Refusal::Evicted) } else { Ok(()) }
     }
 
     /// The notice that an admitted incarnation must get before any message. Only that incarnation knows whether it was

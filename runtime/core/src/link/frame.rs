@@ -296,7 +296,7 @@ pub fn parse(bytes: &[u8], limit: usize) -> Result<Option<Parsed<'_>>, FrameErro
     if len > limit {
         return Err(FrameError::Oversized(len));
     }
-    let (pressed, more) = (head[6] & 1 == 1, goes_on(head));
+    let (pressed, more) = (head[6] & 1 == 1, continues(head));
     let header = Header { kind, pressed, more, seq: word(8), ack: word(16), durable: word(32) };
     if kind.sequenced() != (header.seq != 0) {
         return Err(FrameError::Sequence);
@@ -313,7 +313,7 @@ pub fn parse(bytes: &[u8], limit: usize) -> Result<Option<Parsed<'_>>, FrameErro
 }
 
 /// Whether the payload of the frame at the start of `bytes` continues in the next frame.
-pub(super) fn goes_on(bytes: &[u8]) -> bool {
+pub(super) fn continues(bytes: &[u8]) -> bool {
     bytes[6] & 2 == 2
 }
 

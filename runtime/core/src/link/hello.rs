@@ -93,8 +93,8 @@ pub enum Refusal {
         is: u32,
     },
     /// The refused node was evicted: it fell so far behind that messages to it were dropped. It must restart.
-    GivenUp,
-    /// Like `GivenUp`, unless the node started after the drop, so that the messages were lost with its previous
+    Evicted,
+    /// Like `Evicted`, unless the node started after the drop, so that the messages were lost with its previous
     /// incarnation. The connection stays open.
     Dropped {
         /// A lower bound on the time since the drop. Never 0.
@@ -166,7 +166,7 @@ impl fmt::Display for Refusal {
                     "another node is at this address (number {is} of the deployment, counted from 0, and not {meant}): use the same `addresses` everywhere"
                 )
             }
-            Refusal::GivenUp | Refusal::Dropped { .. } => f.write_str(
+            Refusal::Evicted | Refusal::Dropped { .. } => f.write_str(
                 "this node fell too far behind and messages to it were dropped: it must be restarted",
             ),
             Refusal::Malformed => f.write_str("malformed handshake"),
@@ -353,7 +353,7 @@ impl Refusal {
             Refusal::Fingerprint { expected, found } => (1, expected, found),
             Refusal::Layout => (2, 0, 0),
             Refusal::WrongNode { meant, is } => (3, meant.into(), is.into()),
-            Refusal::GivenUp => (4, 0, 0),
+            Refusal::Evicted => (4, 0, 0),
             Refusal::Dropped { ago_ms } => (4, ago_ms, 0),
             Refusal::Malformed => (5, 0, 0),
             Refusal::Stopping => (6, 0, 0),
@@ -393,7 +393,7 @@ impl Refusal {
             Some([1, expected, found]) => Refusal::Fingerprint { expected: found, found: expected },
             Some([2, ..]) => Refusal::Layout,
             Some([3, meant, is]) => Refusal::WrongNode { meant: meant as u32, is: is as u32 },
-            Some([4, 0, _]) => Refusal::GivenUp,
+            Some([4, 0, _]) => Refusal::Evicted,
             Some([4, ago_ms, _]) => Refusal::Dropped { ago_ms },
             Some([6, ..]) => Refusal::Stopping,
             Some([7, ..]) => Refusal::Deployment,

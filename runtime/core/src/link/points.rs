@@ -206,10 +206,10 @@ impl WalStatus {
 
     /// The record at which others have ended the node's WAL, if the node's own view `own` has it continue beyond that.
     pub fn cuts(&self, own: &WalStatus) -> Option<u64> {
-        let goes_on = |(upto, record): &&(u64, u64)| {
+        let continues = |(upto, record): &&(u64, u64)| {
             !own.is_replaced(*upto) && own.verdict(*upto, record.saturating_add(1)) != Verdict::Lost
         };
-        self.ends.iter().filter(goes_on).map(|(_, record)| *record).min()
+        self.ends.iter().filter(continues).map(|(_, record)| *record).min()
     }
 
     /// Adopts `left`, the ends of the member slot's previous node. They override what its current node says.

@@ -342,9 +342,9 @@ impl Stream {
     pub(crate) fn oldest_payload_bytes(&self) -> usize {
         let mut end = self.acked;
         for &(_, next) in &self.frames {
-            let goes_on = frame::goes_on(&self.buf[self.index(end)..]);
+            let continues = frame::continues(&self.buf[self.index(end)..]);
             end = next;
-            if !goes_on {
+            if !continues {
                 break;
             }
         }
@@ -382,7 +382,7 @@ impl Stream {
     #[inline]
     fn forget_first(&mut self) {
         let Some((_, end)) = self.frames.pop_front() else { return };
-        self.within = frame::goes_on(&self.buf[self.index(self.acked)..]);
+        self.within = frame::continues(&self.buf[self.index(self.acked)..]);
         self.tails.pop_front_if(|placed| placed.end == end);
         self.acked = end;
     }

@@ -379,7 +379,7 @@ impl Purpose {
 #[derive(Clone, Copy, Debug)]
 pub enum TableRouting {
     /// Not declared. Rows cannot be moved when the number of partitions changes.
-    Unsaid,
+    Undeclared,
     /// Each row is stored in one partition.
     By(RowRoute),
     /// Every partition has the same rows.

@@ -21,7 +21,7 @@ pub struct Runner<M: Machine> {
     window: VecDeque<Option<M::Command>>,
     /// Buffered commands beyond the window.
     early: BTreeMap<u64, M::Command>,
-    coming: Option<Box<Coming<M>>>,
+    incoming: Option<Box<Incoming<M>>>,
     recorder: Option<Box<Recorder>>,
 }
 
@@ -59,7 +59,7 @@ pub type Part = (u64, u64, u64, Bytes);
 
 /// A snapshot that is partly received.
 #[derive(Clone, Debug, Default)]
-struct Coming<M> {
+struct Incoming<M> {
     next: u64,
     length: u64,
     machine: M,
@@ -71,7 +71,7 @@ struct Coming<M> {
     left: usize,
 }
 
-impl<M> Coming<M> {
+impl<M> Incoming<M> {
     fn have(&self) -> u64 {
         (self.taken + self.rest.len()) as u64
     }
@@ -191,7 +191,7 @@ impl<M: Machine> Runner<M> {
             self.window.pop_front();
             self.next += 1;
         }
-        self.coming.take_if(|coming| coming.next <= self.next);
+        self.incoming.take_if(|incoming| incoming.next <= self.next);
     }
     /// Executes a read-only command. See [`Machine::ask`].
     pub fn ask(&self, command: &M::Command) -> Option<M::Output> {
@@ -212,22 +212,22 @@ impl<M: Machine> Runner<M> {
         put_pieces(length, pieces, out, put);
     }
     /// The total length of the snapshot that is being received, or 0 if there is none.
-    pub fn coming(&self) -> u64 {
-        self.coming.as_ref().map_or(0, |coming| coming.length)
+    pub fn incoming(&self) -> u64 {
+        self.incoming.as_ref().map_or(0, |incoming| incoming.length)
     }
     /// Passes the partly received snapshot to `put`, as one entry with this `tag`.
     pub fn snapshot_parts(&self, tag: u64, out: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
-        let Some(coming) = &self.coming else { return };
+        let Some(incoming) = &self.incoming else { return };
         log(out, tag, PUT);
-        (coming.next, coming.length, 0u64).encode(out);
-        let taken = (coming.taken > 0).then(|| coming.machine.pieces().1).into_iter().flatten();
-        let rest = coming.rest.chunks(PIECE).map(Bytes::copy_from_slice);
-        put_pieces(coming.have() as usize, taken.chain(rest), out, put);
+        (incoming.next, incoming.length, 0u64).encode(out);
+        let taken = (incoming.taken > 0).then(|| incoming.machine.pieces().1).into_iter().flatten();
+        let rest = incoming.rest.chunks(PIECE).map(Bytes::copy_from_slice);
+        put_pieces(incoming.have() as usize, taken.chain(rest), out, put);
     }
     /// Whether a chunk starts a snapshot that is ahead of the state machine, or continues the one being received.
     pub fn wants(&self, &(next, length, at, _): &Part) -> bool {
         let goes_on =
-            self.coming.as_ref().is_some_and(|c| (c.next, c.length, c.have()) == (next, length, at));
+            self.incoming.as_ref().is_some_and(|c| (c.next, c.length, c.have()) == (next, length, at));
         next > self.next && (at == 0 || goes_on)
     }
     /// Loads a chunk if [`Runner::wants`] it, and installs the snapshot after its last chunk. Returns false if the
@@ -237,21 +237,22 @@ impl<M: Machine> Runner<M> {
             return true;
         }
         let (next, length, at, ref bytes) = *part;
-        let begun = self.coming.take().filter(|_| at > 0);
-        let mut coming = begun.unwrap_or_else(|| Box::new(Coming { next, length, ..Coming::default() }));
-        coming.rest.extend_from_slice(bytes);
-        if coming.have() >= length {
-            return match coming.taken {
-                0 => self.load(next, &coming.rest),
-                taken => self.jump(next, coming.machine.load_rest(taken, &coming.rest)),
+        let begun = self.incoming.take().filter(|_| at > 0);
+        let mut incoming =
+            begun.unwrap_or_else(|| Box::new(Incoming { next, length, ..Incoming::default() }));
+        incoming.rest.extend_from_slice(bytes);
+        if incoming.have() >= length {
+            return match incoming.taken {
+                0 => self.load(next, &incoming.rest),
+                taken => self.jump(next, incoming.machine.load_rest(taken, &incoming.rest)),
             };
         }
-        if coming.rest.len() >= 2 * coming.left {
-            let taken = coming.machine.load_some(coming.taken, &coming.rest);
-            coming.rest.drain(..taken);
-            (coming.taken, coming.left) = (coming.taken + taken, coming.rest.len());
+        if incoming.rest.len() >= 2 * incoming.left {
+            let taken = incoming.machine.load_some(incoming.taken, &incoming.rest);
+            incoming.rest.drain(..taken);
+            (incoming.taken, incoming.left) = (incoming.taken + taken, incoming.rest.len());
         }
-        self.coming = Some(coming);
+        self.incoming = Some(incoming);
         true
     }
     /// Installs a snapshot, unless it is not ahead of the state machine. Returns false if the snapshot is invalid.

@@ -1,7 +1,7 @@
 //! The on-disk format of records, segment headers, snapshots and the `node` file.
 
 use super::{OpenError, SnapshotChunks};
-use crate::wire::{Reader, WireError, empty, hand_over, put_varint};
+use crate::wire::{Reader, WireError, empty, move_bytes, put_varint};
 
 /// The storage format version of all these files.
 pub(super) const VERSION: u32 = 3;
@@ -70,7 +70,7 @@ impl Batch {
     pub fn push(&mut self, tick: u64, body: &mut Vec<u8>, durable: u64) -> u64 {
         let index = self.next;
         self.bytes.extend_from_slice(&record_header(self.nonce, Kind::Tick, index, tick, body, durable));
-        hand_over(body, &mut self.bytes);
+        move_bytes(body, &mut self.bytes);
         self.next += 1;
         self.records += 1;
         index

@@ -7,7 +7,7 @@ use crate::data::Data;
 use crate::link::points::Points;
 use crate::machine::PIECE;
 use crate::node::{Node, Protocol};
-use crate::wire::{Reader, WireError, hand_over, put_varint};
+use crate::wire::{Reader, WireError, move_bytes, put_varint};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ use std::ops::Range;
 pub fn push_tick(record: &mut Vec<u8>, changes: &mut Vec<u8>) {
     let len = u32::try_from(changes.len()).expect("a tick's durable changes are less than 4 GB");
     record.extend_from_slice(&len.to_le_bytes());
-    hand_over(changes, record);
+    move_bytes(changes, record);
 }
 
 /// Metadata that a record carries under speculative durability, in addition to the changes of ticks.

@@ -382,7 +382,7 @@ impl Town {
                 Some(exit) => {
                     let (node, text) = (*node, exit.to_string());
                     let mut log = self.kill(node);
-                    if let Exit::CutOff { record } = exit {
+                    if let Exit::Fenced { record } = exit {
                         log.truncate(record as usize);
                     }
                     self.left.insert(node, log);

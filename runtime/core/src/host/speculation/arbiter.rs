@@ -40,17 +40,17 @@ const MISLED: &str = "ignores this node, because a fencing coordinator that has 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Breach {
     /// The node forgets the dependencies of its state.
-    Forgets,
+    ForgetDependencies,
     /// Outgoing frames carry the dependencies that the state had before the latest messages.
-    Order,
+    SendOldDependencies,
     /// The node accepts messages that depend on lost records.
-    Void,
+    AcceptLostDependencies,
     /// The node accepts results of calls that it made in a state that was rolled back.
-    Answers,
+    AcceptRolledBackResults,
     /// The node ignores that it was fenced. As the coordinator, it acknowledges reports from fenced incarnations.
-    Stale,
+    IgnoreFencing,
     /// The node treats the WAL position of a peer's new incarnation as that of the old one.
-    Mixed,
+    ConfuseIncarnations,
 }
 
 /// A node's fencing state, both as a reporting node and as the coordinator.
@@ -231,7 +231,7 @@ impl Speculation {
         let unaware = reported.ends.is_empty() && self.fencing.cuts.contains_key(&peer);
         if unaware || self.known[peer as usize].cuts(&reported).is_some() {
             let known = &self.known[peer as usize];
-            return Ok(Some(if self.breaks(Breach::Stale) {
+            return Ok(Some(if self.breaks(Breach::IgnoreFencing) {
                 vouches(&reported)
             } else {
                 about(peer, known)

@@ -160,7 +160,7 @@ impl Speculation {
             let since = if reported.incarnation == last_known.incarnation { reported.durable } else { 0 };
             Extent { record: began.record.max(since), ..began }.lacks(last_known.durable)
         });
-        if refused || node == self.me && self.breaks(Breach::Stale) && !reported.ends.is_empty() {
+        if refused || node == self.me && self.breaks(Breach::IgnoreFencing) && !reported.ends.is_empty() {
             return Ok(());
         }
         if node != self.me {

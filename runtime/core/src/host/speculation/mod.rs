@@ -278,7 +278,7 @@ impl Speculation {
             self.ends.unannounced.insert(node);
             self.ends.writes = true;
         }
-        if self.breach == Some(Breach::Mixed)
+        if self.breach == Some(Breach::ConfuseIncarnations)
             && 0 < known.incarnation
             && known.incarnation < reported.incarnation
         {
@@ -309,13 +309,15 @@ impl Speculation {
         incarnation: u64,
         (record, mut on): (u64, Points),
     ) -> Option<Points> {
-        if self.breaks(Breach::Forgets) {
+        if self.breaks(Breach::ForgetDependencies) {
             return Some(Points::default());
         }
         if record > 0 {
             on.add(Point { node: from, incarnation, record });
         }
-        if on.iter().any(|point| self.verdict(point) == Verdict::Lost) && !self.breaks(Breach::Void) {
+        if on.iter().any(|point| self.verdict(point) == Verdict::Lost)
+            && !self.breaks(Breach::AcceptLostDependencies)
+        {
             return None;
         }
         on.retain(|point| self.verdict(point) == Verdict::Open);
@@ -339,7 +341,7 @@ impl Speculation {
 
     /// The dependencies of a call's result, or `None` if the call was rolled back.
     pub(crate) fn call_returned(&mut self, call: u64) -> Option<Points> {
-        let early = self.early.remove(&call).filter(|_| !self.breaks(Breach::Answers));
+        let early = self.early.remove(&call).filter(|_| !self.breaks(Breach::AcceptRolledBackResults));
         let Some(early) = early else { return Some(Points::default()) };
         let (_, mut on) = early?;
         on.retain(|point| self.verdict(point) != Verdict::Certain);
@@ -348,7 +350,7 @@ impl Speculation {
 
     /// Appends the dependency header for the frames of the next macro-step.
     pub(crate) fn push_head(&mut self, head: &mut Vec<u8>) {
-        if self.breaks(Breach::Order) {
+        if self.breaks(Breach::SendOldDependencies) {
             let before = std::mem::replace(&mut self.before, self.on.clone());
             return push_head(&before, head);
         }

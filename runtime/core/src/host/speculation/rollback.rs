@@ -84,7 +84,7 @@ impl<O: Environment> Host<O> {
         observer: &mut L,
     ) -> Result<(), Exit<O::Error>> {
         if let Some(record) = speculation.fencing.ends_at {
-            return Err(Exit::CutOff { record });
+            return Err(Exit::Fenced { record });
         }
         let doubt = std::mem::take(&mut speculation.doubt);
         let is_lost = |point: &Point| speculation.verdict(point) == Verdict::Lost;
@@ -126,7 +126,7 @@ impl<O: Environment> Host<O> {
         speculation.prune();
         self.counters.undone_records += self.durability.roll_back(kept, speculation, &mut self.outside);
         state.record = self.durability.appended();
-        speculation.journal.cut(cut, &mut state, self.node.ids_drawn());
+        speculation.journal.cut(cut, &mut state, self.node.ids_generated());
         (self.node, self.steps.own, self.steps.own_count) = (state.node, state.own, state.own_count);
         self.steps.inputs = 0;
         // A traced input is redelivered together with others.
@@ -179,7 +179,7 @@ impl<O: Environment> Host<O> {
             // Requests are waiting for the journal to shrink.
             speculation.wait_for_state(self.durability.appended(), &mut self.net);
         }
-        let wants_snapshot = self.outside.wants_snapshot(self.node.coming_bytes());
+        let wants_snapshot = self.outside.wants_snapshot(self.node.incoming_snapshot_bytes());
         // With `queue_bytes` in the journal the node takes no more input.
         let Limits { snapshot_bytes, queue_bytes, .. } = self.config.limits;
         if let Some(next) = speculation.journal.next() {

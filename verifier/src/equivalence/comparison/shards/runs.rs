@@ -237,7 +237,7 @@ impl Pair {
     fn run(&self, side: usize, script: &Script, seed: u64) -> Run {
         let tester = &self.testers[side];
         let own = |ask: &Ask| Ask { tag: self.request(ask.tag)[side].tag, ..ask.clone() };
-        let patience_us = (2 * self.testers[0].pace.whole_us()).clamp(TIMEOUT_US[0], TIMEOUT_US[1]);
+        let timeout_us = (2 * self.testers[0].pace.whole_us()).clamp(TIMEOUT_US[0], TIMEOUT_US[1]);
         let plan = Plan {
             seed,
             layout: tester.layout.clone(),
@@ -245,8 +245,8 @@ impl Pair {
             clients: script.0.iter().map(|asks| asks.iter().map(own).collect()).collect(),
             faults: Vec::new(),
             calm_us: 0,
-            settle_us: script.0.iter().flatten().map(|ask| ask.think_us + patience_us).sum(),
-            patience_us,
+            settle_us: script.0.iter().flatten().map(|ask| ask.think_us + timeout_us).sum(),
+            timeout_us,
             vary: Vary { timers: false, forgets: false, uneven: false, repeats: false, ..Vary::ALL },
             runtime: Runtime::default(),
         };
