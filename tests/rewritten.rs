@@ -44,12 +44,12 @@ fn hoisted_groups_are_validated_and_match() {
         }",
         "rewrite = 'hoist'\nmove = ['kind']",
     );
-    let said = dir.run(REWRITE);
-    assert!(said.contains("validated step 1 (`hoist`)"), "{said}");
-    let said = dir.run(&format!("{VERIFY} --ask 'order(1, 200)' --ask 'order(2, 100)' --ask 'lines()'"));
-    assert!(said.starts_with("matched"), "{said}");
-    let said = dir.run(&format!("{REWRITE} --check none"));
-    assert!(!said.contains("validat"), "{said}");
+    let output = dir.run(REWRITE);
+    assert!(output.contains("validated step 1 (`hoist`)"), "{output}");
+    let output = dir.run(&format!("{VERIFY} --ask 'order(1, 200)' --ask 'order(2, 100)' --ask 'lines()'"));
+    assert!(output.starts_with("matched"), "{output}");
+    let output = dir.run(&format!("{REWRITE} --check none"));
+    assert!(!output.contains("validat"), "{output}");
 }
 
 #[test]
@@ -64,8 +64,8 @@ fn an_uninterpreted_value_is_the_same_in_a_head_and_in_a_let() {
         }",
         "rewrite = 'functional'\npart = 'other'\nmove = ['f']",
     );
-    let said = dir.run(REWRITE);
-    assert!(said.contains("matched"), "{said}");
+    let output = dir.run(REWRITE);
+    assert!(output.contains("matched"), "{output}");
 }
 
 #[test]
@@ -86,15 +86,15 @@ fn a_param_is_fixed_to_its_deployed_value() {
         );
         dir.write("deployment.toml", "protocol = 'p'\n[params]\nwidth = 10\n[roles.s]\ninstances = 1\n");
         dir.write("Cargo.toml", "[package]\nname = 'p'\n");
-        let said = dir.run(REWRITE);
-        assert!(said.contains("validated step 1 (fixing `width`)"), "{said}");
+        let output = dir.run(REWRITE);
+        assert!(output.contains("validated step 1 (fixing `width`)"), "{output}");
         let scaled = dir.read("out/p_scaled.rs");
         assert!(
             scaled.contains("param width: u64 = 10;") && scaled.contains("require width == 10u64;"),
             "{scaled}"
         );
-        let said = dir.run(&format!("{VERIFY} --max-states 20000"));
-        assert!(said.starts_with("matched"), "{said}");
+        let output = dir.run(&format!("{VERIFY} --max-states 20000"));
+        assert!(output.starts_with("matched"), "{output}");
     }
 }
 
@@ -144,9 +144,9 @@ fn the_cases_of_rescale_are_checked_in() {
 #[test]
 fn the_carried_ledger_matches() {
     is_checked_in("ledger");
-    let said =
+    let output =
         Workdir::new().run(&format!("anabranch rewrite {CASES}/ledger.rs --plan {CASES}/ledger.plan.toml"));
-    assert!(said.contains("matched"), "{said}");
+    assert!(output.contains("matched"), "{output}");
 }
 
 #[test]
@@ -168,9 +168,9 @@ fn a_split_message_is_validated_at_its_senders_and_readers() {
             reply has(req, low[b] == high[b]) <~ has(req, b); }",
         "rewrite = 'split_message'\nmessage = 'vote'\ninto = 'outbid'\nmove = ['low']",
     );
-    let said = dir.run(REWRITE);
-    assert_eq!(said.matches("validated step 1 (`split_message`)").count(), 2, "{said}");
-    assert!(said.contains("matched"), "{said}");
+    let output = dir.run(REWRITE);
+    assert_eq!(output.matches("validated step 1 (`split_message`)").count(), 2, "{output}");
+    assert!(output.contains("matched"), "{output}");
 }
 
 /// Requests that waited at a frozen partition run in one tick, so the original must be allowed such a tick.
@@ -185,8 +185,8 @@ fn a_limiter_that_admits_one_request_in_a_tick_matches() {
             reply enter(req, false) <~ enter(req, _), !ok(req, ..); }",
         "rewrite = 'partial'\nkey = 'user'\nsequencer = 'chief'",
     );
-    let said = dir.run(REWRITE);
-    assert!(said.contains("matched"), "{said}");
+    let output = dir.run(REWRITE);
+    assert!(output.contains("matched"), "{output}");
 }
 
 #[test]
@@ -198,8 +198,8 @@ fn carried_keys_may_be_lists() {
             reply put(req, kv[k]) <~ put(req, k, _); reply copy(req) <~ copy(req, ..); }",
         "rewrite = 'carry'\nkey = 'k'",
     );
-    let said = dir.run(REWRITE);
-    assert!(said.contains("matched") && !said.contains("uninterpreted"), "{said}");
+    let output = dir.run(REWRITE);
+    assert!(output.contains("matched") && !output.contains("uninterpreted"), "{output}");
 }
 
 #[test]
@@ -217,8 +217,8 @@ fn a_result_is_tested_on_its_state() {
         }",
         "rewrite = 'partial'\nkey = 'k'\nsequencer = 'chief'",
     );
-    let said = dir.run(REWRITE);
-    assert!(said.contains("equal rows in 2 tables") && !said.contains("overflow"), "{said}");
+    let output = dir.run(REWRITE);
+    assert!(output.contains("equal rows in 2 tables") && !output.contains("overflow"), "{output}");
 }
 
 #[test]

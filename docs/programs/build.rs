@@ -46,6 +46,6 @@ fn main() {
          pub static PROGRAMS: &[(&str, usize, fn() -> &'static dyn ::anabranch::core::node::Protocol)] = &[\n{list}];\n"
     )
     .expect("memory");
-    let folder = std::env::var("OUT_DIR").expect("cargo sets it");
-    std::fs::write(Path::new(&folder).join("pages.rs"), out).expect("the output can be written");
+    let directory = std::env::var("OUT_DIR").expect("cargo sets it");
+    std::fs::write(Path::new(&directory).join("pages.rs"), out).expect("the output can be written");
 }

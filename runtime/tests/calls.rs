@@ -15,7 +15,7 @@ use std::time::Duration;
 anabranch::protocol! {
     protocol jobs;
     role boss;
-    request ask(job: u64) -> (said: String) at boss;
+    request ask(job: u64) -> (text: String) at boss;
     call work(job: u64 => twice: u64) -> (result: u64) at boss;
     call note(job: u64) -> () at boss;
     at boss {

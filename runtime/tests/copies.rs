@@ -74,8 +74,8 @@ mod moved {
         role door of desk;
         request invite(k: u64) -> () at door;
         at desk {
-            durable table lives(n: u64);
-            lives(n) <= start(n);
+            durable table incarnations(n: u64);
+            incarnations(n) <= start(n);
         }
         at door {
             durable table guests(k: u64);

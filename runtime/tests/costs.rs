@@ -83,9 +83,9 @@ anabranch::protocol! {
     role node;
     request pass(name: String, payload: Bytes) -> () at node;
     request keep(payload: Blob) -> () at node;
-    request tell(payload: Blob) -> () at node;
+    request publish(payload: Blob) -> () at node;
     message passed(name: String, payload: Bytes) to node;
-    message told(payload: Blob) to node;
+    message published(payload: Blob) to node;
 
     at node {
         table named(req: Req => name: String, payload: Bytes);
@@ -110,12 +110,12 @@ anabranch::protocol! {
             reply keep(req) <~;
         }
 
-        on tell(req, payload) {
-            told(payload) @ peer <~ node(peer), if peer != me;
-            reply tell(req) <~;
+        on publish(req, payload) {
+            published(payload) @ peer <~ node(peer), if peer != me;
+            reply publish(req) <~;
         }
         on passed(..) {}
-        on told(_) {}
+        on published(_) {}
     }
 }
 
@@ -171,5 +171,5 @@ fn a_payload_that_other_columns_determine_is_not_hashed() {
 
 #[test]
 fn a_message_to_several_instances_is_encoded_once() {
-    assert_eq!(cost(&ENCODINGS, "tell", &encoded(Bytes::from(vec![1; 500]))), (REQUESTS, 3 * REQUESTS));
+    assert_eq!(cost(&ENCODINGS, "publish", &encoded(Bytes::from(vec![1; 500]))), (REQUESTS, 3 * REQUESTS));
 }

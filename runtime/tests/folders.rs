@@ -18,10 +18,10 @@ mod first {
         request put(key: u64, value: u32) -> () at store;
         request get(key: u64) -> (value: Option<u32>) at store;
         at front {
-            table lives(n: u64);
+            table incarnations(n: u64);
             event up(n: u64);
             up(n) <= start(n);
-            lives(n) <= up(n);
+            incarnations(n) <= up(n);
         }
         at store {
             durable table stock(key: u64 => value: u32);
@@ -45,10 +45,10 @@ mod second {
         request put(key: u64, value: u64) -> () at store;
         request get(key: u64) -> (found: Option<(u64, String)>) at store;
         at front {
-            table lives(n: u64);
+            table incarnations(n: u64);
             event up(n: u64);
             up(n) <= start(n);
-            lives(n) <= up(n);
+            incarnations(n) <= up(n);
         }
         at store {
             drop seen;
@@ -187,10 +187,13 @@ fn a_lost_data_directory_blocks_the_start_until_replace() {
         lost = rows(&cluster, protocol.as_ref(), "store.0", "lost");
         assert_eq!(lost.len(), 1);
         // Both incarnations are higher than the lost ones.
-        let lives = rows(&cluster, protocol.as_ref(), "front.0", "lives");
-        assert!(lost[0] > number(1_000_000) && lives[0] > number(1_000_000), "{lost:?} {lives:?}");
+        let incarnations = rows(&cluster, protocol.as_ref(), "front.0", "incarnations");
+        assert!(
+            lost[0] > number(1_000_000) && incarnations[0] > number(1_000_000),
+            "{lost:?} {incarnations:?}"
+        );
     }
-    let front_starts = || rows(&start().expect("starts"), protocol.as_ref(), "front.0", "lives");
+    let front_starts = || rows(&start().expect("starts"), protocol.as_ref(), "front.0", "incarnations");
     let before = front_starts();
     std::fs::remove_dir_all(dir.0.join("front.0")).expect("lost once more");
     assert!(front_starts() > before);

@@ -264,24 +264,24 @@ anabranch::protocol! {
     param sizes: Vec<u64> = vec![1, 2];
     require sizes.into_iter().all(|n| n > 0);
     require sizes.len() == 2;
-    request say(x: u64) -> (all: Vec<(String, Option<String>)>) at node;
+    request list_texts(x: u64) -> (all: Vec<(String, Option<String>)>) at node;
 
     at node {
         var first(n: u64, text: String) = (0, "first");
-        event said(req: Req, text: String, more: Option<String>);
-        on say(req, x), if match x { 0 => false, _ => true } && me == crate::values::values::node::new(0) {
-            said(req, word, Some(if n == 1 { "one" } else { "two" })) <= for n in sizes;
-            said(req, word + &text, None) <= first(_, text);
+        event text_row(req: Req, text: String, more: Option<String>);
+        on list_texts(req, x), if match x { 0 => false, _ => true } && me == crate::values::values::node::new(0) {
+            text_row(req, word, Some(if n == 1 { "one" } else { "two" })) <= for n in sizes;
+            text_row(req, word + &text, None) <= first(_, text);
         }
-        event all(req => collect((text, more))) <= said(req, text, more);
-        reply say(req, all[req].unwrap_or_default()) <~ say(req, _);
+        event all(req => collect((text, more))) <= text_row(req, text, more);
+        reply list_texts(req, all[req].unwrap_or_default()) <~ list_texts(req, _);
     }
 }
 
 #[test]
 fn params_texts_and_the_addresses_of_another_protocol() {
     let output =
-        anabranch::transcript::run(texts::protocol(), "> deploy node=1\n> request say(1) at node.0\n")
+        anabranch::transcript::run(texts::protocol(), "> deploy node=1\n> request list_texts(1) at node.0\n")
             .expect("it runs");
     assert!(output.contains(r#"[("hi", Some("one")), ("hi", Some("two")), ("hifirst", None)]"#), "{output}");
 }
@@ -525,11 +525,11 @@ anabranch::protocol! {
     request put(k: u64) -> () at node;
     message got(k: u64) to node;
     at node {
-        durable table wanted(k: u64);
+        durable table requested(k: u64);
         table acked(k: u64);
-        wanted(k) <= put(_, k);
+        requested(k) <= put(_, k);
         reply put(req) <~ put(req, _);
-        view behind(k, to) <= wanted(k), node(to), !acked(k);
+        view behind(k, to) <= requested(k), node(to), !acked(k);
         timer again(k: u64, to: node) every 200ms while behind(k, to);
         got(k) @ to <~ again(k, to);
         acked(k) <= got(k);

@@ -65,17 +65,17 @@ anabranch::protocol! {
         frozen_at(n) <= sequencer_freeze(n);
         sequencer_frozen(n, partition) @ me <~ sequencer_freeze(n);
 
-        table sequencer_coming(number: u64, size: u64);
-        sequencer_coming(n, k) <= sequencer_apply(n, k);
+        table sequencer_expected(number: u64, size: u64);
+        sequencer_expected(n, k) <= sequencer_apply(n, k);
 
         view sequencer_whole(number: u64);
         var thawed_to(number: Max<u64>);
         table spend_now_late(req: Req, user: u64, amount: u32);
         table clear_seen_step_kept(number: u64, req: Req);
         view clear_seen_here(number: u64 => size: u64);
-        sequencer_whole(n) <= sequencer_coming(n, k), if clear_seen_here[n].unwrap_or(0) == k;
+        sequencer_whole(n) <= sequencer_expected(n, k), if clear_seen_here[n].unwrap_or(0) == k;
         applied_step(n) <= new sequencer_whole(n);
-        sequencer_coming(n, _) <- applied_step(n);
+        sequencer_expected(n, _) <- applied_step(n);
 
         view total_share(value: i64);
         event total_sent(number: u64 => size: u64);
@@ -150,7 +150,7 @@ anabranch::protocol! {
         decide(n) <= new sequencer_all_cold(n);
         sequencer_cold(n, _) <- decide(n);
 
-        table sequencer_told(number: u64, part: u64, size: u64);
+        table sequencer_reported(number: u64, part: u64, size: u64);
         view sequencer_full(number: u64, part: u64);
         table report_now_waits(req: Req);
         table clear_now_waits(req: Req);
@@ -158,16 +158,16 @@ anabranch::protocol! {
         event clear_seen_sent(number: u64 => size: u64);
         sequencer_apply(n, clear_seen_sent[n].unwrap_or(0)) @ me <~ decide(n);
         sequencer_apply(n, clear_seen_sent[n].unwrap_or(0)) @ me <~ start(_), let n = 0u64;
-        sequencer_told(n, i, k) <= sequencer_done(n, i, k);
+        sequencer_reported(n, i, k) <= sequencer_done(n, i, k);
 
         view total_here(number: u64, part: u64 => size: u64);
         view summary_here(number: u64, part: u64 => size: u64);
-        sequencer_full(n, i) <= sequencer_told(n, i, k),
+        sequencer_full(n, i) <= sequencer_reported(n, i, k),
             if (total_here[n, i].unwrap_or(0) + summary_here[n, i].unwrap_or(0)) == k;
         view sequencer_applying_voters(n_2 => count(m)) <= sequencer_full(n_2, m);
         view sequencer_all_full(n_2) <= sequencer_applying_voters(n_2, n), if n >= gate.partitions();
         complete(n) <= new sequencer_all_full(n);
-        sequencer_told(n, ..) <- complete(n);
+        sequencer_reported(n, ..) <- complete(n);
         report_now_waits(req) <= report(req);
         call_step(n) <= report_now_waits(_), no_step(n);
         on decide(_), report_now_waits(req) {

@@ -58,13 +58,13 @@ anabranch::protocol! {
         frozen_at(n) <= sequencer_freeze(n);
         sequencer_frozen(n, partition) @ me <~ sequencer_freeze(n);
 
-        table sequencer_coming(number: u64, size: u64);
-        sequencer_coming(n, k) <= sequencer_apply(n, k);
+        table sequencer_expected(number: u64, size: u64);
+        sequencer_expected(n, k) <= sequencer_apply(n, k);
 
         view sequencer_whole(number: u64);
-        sequencer_whole(n) <= sequencer_coming(n, k), if 0 == k;
+        sequencer_whole(n) <= sequencer_expected(n, k), if 0 == k;
         applied_step(n) <= new sequencer_whole(n);
-        sequencer_coming(n, _) <- applied_step(n);
+        sequencer_expected(n, _) <- applied_step(n);
 
         var thawed_to(number: Max<u64>);
         table pay_now_late(req: Req, user: u64, amount: u32);
@@ -129,19 +129,19 @@ anabranch::protocol! {
         sequencer_apply(n, 0) @ me <~ decide(n);
         sequencer_apply(n, 0) @ me <~ start(_), let n = 0u64;
 
-        table sequencer_told(number: u64, part: u64, size: u64);
-        sequencer_told(n, i, k) <= sequencer_done(n, i, k);
+        table sequencer_reported(number: u64, part: u64, size: u64);
+        sequencer_reported(n, i, k) <= sequencer_done(n, i, k);
 
         view sequencer_full(number: u64, part: u64);
         table report_now_waits(req: Req);
         view total_here(number: u64, part: u64 => size: u64);
         view most_here(number: u64, part: u64 => size: u64);
-        sequencer_full(n, i) <= sequencer_told(n, i, k),
+        sequencer_full(n, i) <= sequencer_reported(n, i, k),
             if (total_here[n, i].unwrap_or(0) + most_here[n, i].unwrap_or(0)) == k;
         view sequencer_applying_voters(n_2 => count(m)) <= sequencer_full(n_2, m);
         view sequencer_all_full(n_2) <= sequencer_applying_voters(n_2, n), if n >= gate.partitions();
         complete(n) <= new sequencer_all_full(n);
-        sequencer_told(n, ..) <- complete(n);
+        sequencer_reported(n, ..) <- complete(n);
         report_now_waits(req) <= report(req);
         call_step(n) <= report_now_waits(_), no_step(n);
         on decide(_), report_now_waits(req) {

@@ -173,8 +173,8 @@ anabranch::protocol! {
         frozen_at(n) <= sequencer_freeze(n);
         sequencer_frozen(n, partition) @ me <~ sequencer_freeze(n);
 
-        table sequencer_coming(number: u64, size: u64);
-        sequencer_coming(n, k) <= sequencer_apply(n, k);
+        table sequencer_expected(number: u64, size: u64);
+        sequencer_expected(n, k) <= sequencer_apply(n, k);
 
         view sequencer_whole(number: u64);
         var thawed_to(number: Max<u64>);
@@ -183,10 +183,10 @@ anabranch::protocol! {
         table phase2a_now_late(ballot: Ballot, slot: u64, value: Value);
         table raised_seen_step_kept(number: u64, b: Ballot);
         view raised_seen_here(number: u64 => size: u64);
-        sequencer_whole(n) <= sequencer_coming(n, k),
+        sequencer_whole(n) <= sequencer_expected(n, k),
             if (promised_here[n].unwrap_or(0) + raised_seen_here[n].unwrap_or(0)) == k;
         applied_step(n) <= new sequencer_whole(n);
-        sequencer_coming(n, _) <- applied_step(n);
+        sequencer_expected(n, _) <- applied_step(n);
 
         event reports_sent(number: u64 => size: u64);
         sequencer_done(n, partition, reports_sent[n].unwrap_or(0)) @ me <~ applied_step(n);
@@ -279,7 +279,7 @@ anabranch::protocol! {
         decide(n) <= new sequencer_all_cold(n);
         sequencer_cold(n, _) <- decide(n);
 
-        table sequencer_told(number: u64, part: u64, size: u64);
+        table sequencer_reported(number: u64, part: u64, size: u64);
         view sequencer_full(number: u64, part: u64);
         event promised_out(number: u64, ballot: Ballot);
         event promised_sent(number: u64 => size: u64);
@@ -290,14 +290,14 @@ anabranch::protocol! {
             decide(n);
         sequencer_apply(n, (promised_sent[n].unwrap_or(0) + raised_seen_sent[n].unwrap_or(0))) @ me <~
             start(_), let n = 0u64;
-        sequencer_told(n, i, k) <= sequencer_done(n, i, k);
+        sequencer_reported(n, i, k) <= sequencer_done(n, i, k);
 
         view reports_here(number: u64, part: u64 => size: u64);
-        sequencer_full(n, i) <= sequencer_told(n, i, k), if reports_here[n, i].unwrap_or(0) == k;
+        sequencer_full(n, i) <= sequencer_reported(n, i, k), if reports_here[n, i].unwrap_or(0) == k;
         view sequencer_applying_voters(n_2 => count(m)) <= sequencer_full(n_2, m);
         view sequencer_all_full(n_2) <= sequencer_applying_voters(n_2, n), if n >= acceptor.partitions();
         complete_2(n) <= new sequencer_all_full(n);
-        sequencer_told(n, ..) <- complete_2(n);
+        sequencer_reported(n, ..) <- complete_2(n);
         promised_out(n, ballot) <= decide(n), new promised(ballot);
         promised_out(0, ballot) <= start(_), promised(ballot);
         promised_sent(n, count()) <= promised_out(n, ballot);

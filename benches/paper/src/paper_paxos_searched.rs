@@ -159,8 +159,8 @@ anabranch::protocol! {
         frozen_at(n) <= acceptor_sequencer_freeze(n);
         acceptor_sequencer_frozen(n, partition) @ me <~ acceptor_sequencer_freeze(n);
 
-        table acceptor_sequencer_coming(number: u64, size: u64);
-        acceptor_sequencer_coming(n, k) <= acceptor_sequencer_apply(n, k);
+        table acceptor_sequencer_expected(number: u64, size: u64);
+        acceptor_sequencer_expected(n, k) <= acceptor_sequencer_apply(n, k);
 
         view acceptor_sequencer_whole(number: u64);
         var thawed_to(number: Max<u64>);
@@ -169,10 +169,10 @@ anabranch::protocol! {
         table phase2a_now_late(ballot: Ballot, slot: u64, value: Value);
         table raised_seen_step_kept(number: u64, b: Ballot);
         view raised_seen_here(number: u64 => size: u64);
-        acceptor_sequencer_whole(n) <= acceptor_sequencer_coming(n, k),
+        acceptor_sequencer_whole(n) <= acceptor_sequencer_expected(n, k),
             if (promised_here[n].unwrap_or(0) + raised_seen_here[n].unwrap_or(0)) == k;
         applied_step(n) <= new acceptor_sequencer_whole(n);
-        acceptor_sequencer_coming(n, _) <- applied_step(n);
+        acceptor_sequencer_expected(n, _) <- applied_step(n);
 
         event reports_sent(number: u64 => size: u64);
         acceptor_sequencer_done(n, partition, reports_sent[n].unwrap_or(0)) @ me <~ applied_step(n);
@@ -262,7 +262,7 @@ anabranch::protocol! {
         decide(n) <= new acceptor_sequencer_all_cold(n);
         acceptor_sequencer_cold(n, _) <- decide(n);
 
-        table acceptor_sequencer_told(number: u64, part: u64, size: u64);
+        table acceptor_sequencer_reported(number: u64, part: u64, size: u64);
         view acceptor_sequencer_full(number: u64, part: u64);
         event promised_out(number: u64, ballot: Ballot);
         event promised_sent(number: u64 => size: u64);
@@ -274,16 +274,16 @@ anabranch::protocol! {
         acceptor_sequencer_apply(n,
                 (promised_sent[n].unwrap_or(0) + raised_seen_sent[n].unwrap_or(0))) @ me <~ start(_),
             let n = 0u64;
-        acceptor_sequencer_told(n, i, k) <= acceptor_sequencer_done(n, i, k);
+        acceptor_sequencer_reported(n, i, k) <= acceptor_sequencer_done(n, i, k);
 
         view reports_here(number: u64, part: u64 => size: u64);
-        acceptor_sequencer_full(n, i) <= acceptor_sequencer_told(n, i, k),
+        acceptor_sequencer_full(n, i) <= acceptor_sequencer_reported(n, i, k),
             if reports_here[n, i].unwrap_or(0) == k;
         view acceptor_sequencer_applying_voters(n_2 => count(m)) <= acceptor_sequencer_full(n_2, m);
         view acceptor_sequencer_all_full(n_2) <= acceptor_sequencer_applying_voters(n_2, n),
             if n >= acceptor.partitions();
         complete_2(n) <= new acceptor_sequencer_all_full(n);
-        acceptor_sequencer_told(n, ..) <- complete_2(n);
+        acceptor_sequencer_reported(n, ..) <- complete_2(n);
         promised_out(n, ballot) <= decide(n), new promised(ballot);
         promised_out(0, ballot) <= start(_), promised(ballot);
         promised_sent(n, count()) <= promised_out(n, ballot);

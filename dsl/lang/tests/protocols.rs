@@ -16,8 +16,8 @@ fn protocols(directory: &Path) -> Vec<Protocol> {
             all.extend(protocols(&path));
         } else if path.extension().is_some_and(|e| e == "rs") {
             for found in parse_file(&std::fs::read_to_string(&path).unwrap()) {
-                let said: Vec<_> = found.outcome.diagnostics.iter().map(ToString::to_string).collect();
-                assert!(said.is_empty(), "{}:\n{}", path.display(), said.join("\n"));
+                let messages: Vec<_> = found.outcome.diagnostics.iter().map(ToString::to_string).collect();
+                assert!(messages.is_empty(), "{}:\n{}", path.display(), messages.join("\n"));
                 all.extend(found.outcome.protocol);
             }
         }

@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         ended = keep(|| counts(&logs)) => ended?,
         ended = keep(|| alerts(&logs)) => ended?,
         ended = publish(&logs) => ended?,
-        () = tell(&logs) => {}
+        () = print_reports(&logs) => {}
     }
     Ok(())
 }
@@ -59,7 +59,7 @@ async fn publish(logs: &Logs) -> Result<(), LogError> {
     std::future::pending().await
 }
 
-async fn tell(logs: &Logs) {
+async fn print_reports(logs: &Logs) {
     let mut all = logs.tail(&all_alerts(), 0);
     loop {
         match all.next().await {

@@ -32,7 +32,7 @@ commands! {
     SUnion -2, SInter -2, SDiff -2, SMove 4,
     Backup 0,
     Time 1, ExpireTime 2, PExpireTime 2, RenameNx 3, SUnionStore -3, SInterStore -3, SDiffStore -3,
-    SubStr 4, SInterCard -3, IncrByFloat 3, HIncrByFloat 4, Say 0, SPop -2,
+    SubStr 4, SInterCard -3, IncrByFloat 3, HIncrByFloat 4, Reply 0, SPop -2,
     BackupStart 2, BackupKeep 3, BackupRead 3,
     Placement 0, Place 0, IncrByIfExists 0,
 }
@@ -116,7 +116,7 @@ impl Op {
                 | BackupRead
                 | ExpireTime
                 | PExpireTime
-                | Say
+                | Reply
                 | SubStr
                 | SInterCard
                 | Placement
@@ -164,7 +164,7 @@ impl Op {
     fn key_places(self) -> (usize, usize) {
         use Op::*;
         match self {
-            Exec | Say | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | BackupStart
+            Exec | Reply | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | BackupStart
             | BackupKeep | BackupRead | Time | SInterCard | Placement | Place => (0, 1),
             Versions | MGet | Del | Unlink | Exists | Touch | SUnion | SInter | SDiff | SUnionStore
             | SInterStore | SDiffStore => (usize::MAX, 1),

@@ -1227,7 +1227,7 @@ impl KvStore {
         match (op, args) {
             (Op::Versions, keys) => keys.iter().for_each(|key| put_varint(self.version(key), &mut out.bytes)),
             // A reply that the RESP proxy computed, inserted at its position in a transaction.
-            (Op::Say, [reply]) => out.bytes.extend_from_slice(reply),
+            (Op::Reply, [reply]) => out.bytes.extend_from_slice(reply),
             (Op::Get, [key]) => out.maybe(self.text(key)?),
             (Op::MGet, keys) => named(out, keys.iter().map(|key| self.text(key).unwrap_or(None)))?,
             (Op::StrLen, [key]) => out.count(self.text(key)?.map_or(0, |text| text.len())),

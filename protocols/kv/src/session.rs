@@ -483,7 +483,7 @@ impl Session {
                         self.out.bytes.extend_from_slice(error);
                         return None;
                     }
-                    Some(reply) => (Some(Op::Say), &[reply.as_slice()][..]),
+                    Some(reply) => (Some(Op::Reply), &[reply.as_slice()][..]),
                     None => (op, args),
                 };
                 // A transaction and its watched keys form one command, in a batch that other clients share.

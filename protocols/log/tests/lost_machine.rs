@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 anabranch::protocol! {
     // A single node, with no replication in its rules.
@@ -114,14 +114,14 @@ fn the_log_of_a_running_node_is_trimmed_and_still_has_all() {
     let name = format!("disks/{}/clerk.0", deployment.name);
     let mut cluster = LocalCluster::start(Arc::new(till::protocol()), deployment).expect("start");
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let client = till::Client::connect(cluster.deployment()).await.unwrap().with_timeout(PATIENCE);
+        let client = till::Client::connect(cluster.deployment()).await.unwrap().with_timeout(TIMEOUT);
         let (logs, mut total) = (Logs::connect(logs.deployment()).await.unwrap(), 0);
         while total % 100 != 0 || logs.read(&name, 0, false).await.unwrap().first < 500 {
             total = client.add(1).await.unwrap();
             assert!(total < 3000, "nothing is trimmed");
         }
         cluster.restart(NodeIndex(0)).unwrap();
-        let client = till::Client::connect(cluster.deployment()).await.unwrap().with_timeout(PATIENCE);
+        let client = till::Client::connect(cluster.deployment()).await.unwrap().with_timeout(TIMEOUT);
         assert_eq!(client.look().await, Ok(total));
     });
     drop((cluster, logs));
@@ -238,7 +238,7 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     let old = deployment.addresses().expect("it runs")[1];
     let move_to = |address| {
         let moved =
-            || Survey::take(protocol.as_ref(), &deployment).change(vault, Change::Move(address), PATIENCE);
+            || Survey::take(protocol.as_ref(), &deployment).change(vault, Change::Move(address), TIMEOUT);
         // Retry until the desk has noticed that the vault is down.
         while let Err(error) = moved() {
             assert!(matches!(error, ChangeError::Impossible(_)), "{error}");
@@ -266,7 +266,7 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     move_offline(deployment.addresses().expect("it ran")[0]).expect_err("the desk is there");
     move_offline(old).expect("logs are there");
     [NodeIndex(0), vault].into_iter().for_each(|node| cluster.restart(node).expect("restart"));
-    cluster.wait_ready(PATIENCE).expect("the two meet");
+    cluster.wait_ready(TIMEOUT).expect("the two meet");
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime").block_on(async {
         let logs = Logs::connect(logs.deployment()).await.expect("connect");
         assert!(matches!(logs.trim(&name, 1).await, Err(LogError::NotDone(_))));

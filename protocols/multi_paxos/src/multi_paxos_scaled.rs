@@ -466,8 +466,8 @@ anabranch::protocol! {
         frozen_at(n) <= arbiter_freeze(n);
         arbiter_frozen(n, partition) @ me <~ arbiter_freeze(n);
 
-        table arbiter_coming(number: u64, size: u64);
-        arbiter_coming(n, k) <= arbiter_apply(n, k);
+        table arbiter_expected(number: u64, size: u64);
+        arbiter_expected(n, k) <= arbiter_apply(n, k);
 
         view arbiter_whole(number: u64);
         var thawed_to(number: Max<u64>);
@@ -479,10 +479,10 @@ anabranch::protocol! {
         table poll_now_late(ballot: Ballot, slot: u64);
         table promise_raised_seen_step_kept(number: u64, b: Ballot);
         view promise_raised_seen_here(number: u64 => size: u64);
-        arbiter_whole(n) <= arbiter_coming(n, k),
+        arbiter_whole(n) <= arbiter_expected(n, k),
             if (promised_here[n].unwrap_or(0) + floor_here[n].unwrap_or(0) + promise_raised_seen_here[n].unwrap_or(0)) == k;
         applied_step(n) <= new arbiter_whole(n);
-        arbiter_coming(n, _) <- applied_step(n);
+        arbiter_expected(n, _) <- applied_step(n);
 
         event vote_count_sent(number: u64 => size: u64);
         arbiter_done(n, partition, vote_count_sent[n].unwrap_or(0)) @ me <~ applied_step(n);
@@ -841,7 +841,7 @@ anabranch::protocol! {
         decide(n) <= new arbiter_all_cold(n);
         arbiter_cold(n, _) <- decide(n);
 
-        table arbiter_told(number: u64, part: u64, size: u64);
+        table arbiter_reported(number: u64, part: u64, size: u64);
         view arbiter_full(number: u64, part: u64);
         event promised_out(number: u64, ballot: Ballot);
         event promised_sent(number: u64 => size: u64);
@@ -859,14 +859,14 @@ anabranch::protocol! {
         arbiter_apply(n,
                 (promised_sent[n].unwrap_or(0) + floor_sent[n].unwrap_or(0) + promise_raised_seen_sent[n].unwrap_or(0))) @ me <~
             start(_), let n = 0u64;
-        arbiter_told(n, i, k) <= arbiter_done(n, i, k);
+        arbiter_reported(n, i, k) <= arbiter_done(n, i, k);
 
         view vote_count_here(number: u64, part: u64 => size: u64);
-        arbiter_full(n, i) <= arbiter_told(n, i, k), if vote_count_here[n, i].unwrap_or(0) == k;
+        arbiter_full(n, i) <= arbiter_reported(n, i, k), if vote_count_here[n, i].unwrap_or(0) == k;
         view arbiter_applying_voters(n_2 => count(m)) <= arbiter_full(n_2, m);
         view arbiter_all_full(n_2) <= arbiter_applying_voters(n_2, n), if n >= acceptor.partitions();
         complete(n) <= new arbiter_all_full(n);
-        arbiter_told(n, ..) <- complete(n);
+        arbiter_reported(n, ..) <- complete(n);
         promised_out(n, ballot) <= decide(n), new promised(ballot);
         promised_out(0, ballot) <= start(_), promised(ballot);
         promised_sent(n, count()) <= promised_out(n, ballot);

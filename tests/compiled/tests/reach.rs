@@ -174,10 +174,10 @@ mod leader {
         protocol leader;
         role server;
         request ask() -> (leads: bool) at server;
-        message hello(from: server, life: u64) to server;
+        message hello(from: server, incarnation: u64) to server;
         at server {
             table leads(who: server);
-            durable table once(life: u64);
+            durable table once(incarnation: u64);
             event up(n) <= start(n);
             once(n) <= up(n);
             leads(me) <= up(1), if me == server.at(0);
@@ -305,11 +305,11 @@ fn an_unexercised_property_is_vacuous() {
     let report = run(empty::empty::protocol(), &[1], 60, shape(Faults::all()));
     assert_eq!(report.vacuous, ["`never large` reads `lost(x) at _`: no such row ever existed"], "{report}");
     assert_eq!(report.left_out, ["reorder: no rule sends a message"]);
-    let told = |text: &str| {
+    let assert_mentions = |text: &str| {
         assert!(report.untried.iter().any(|what| what.text.contains(text)), "{:?}", report.untried)
     };
-    told("lost(x) <= put(_, x)");
-    told("`never both` reads `lost(x) at _`");
+    assert_mentions("lost(x) <= put(_, x)");
+    assert_mentions("`never both` reads `lost(x) at _`");
 }
 
 /// A run whose requests use earlier responses is the same after a round trip through a file.
@@ -492,7 +492,7 @@ mod expressions {
         role node;
         request go() -> () at node;
         at node {
-            table is(got: Vec<u64>, wanted: Vec<u64>);
+            table is(got: Vec<u64>, expected: Vec<u64>);
             on go(req), let xs = vec![3u64, 1, 2] {
                 is({ let mut ys = xs; let mut all = ys.iter_mut(); *all.next().unwrap() += 10; ys }, vec![13, 1, 2]) <=;
                 is({ let mut ys = vec![xs]; ys[0][1] += 7; ys[0].sort_unstable(); ys.remove(0) }, vec![2, 3, 8]) <=;
@@ -503,7 +503,7 @@ mod expressions {
             is(collect(y), vec![2, 4, 6]) <= went(), let xs = vec![3u64, 1, 2], for y in xs.iter().map(|x| x * 2);
             view all(count(got)) <= is(got, _);
         }
-        never wrong(got, wanted) <= is(got, wanted) at _, if got != wanted;
+        never wrong(got, expected) <= is(got, expected) at _, if got != expected;
         sometimes four() <= all(4) at _;
     }
 }
@@ -789,9 +789,9 @@ fn a_comparison_tries_the_numbers_of_both_and_needs_more_than_refusals() {
     use Judgement::{Different, Matched, Vacuous};
     for (code, judgement) in [(0, Matched), (1, Different), (2, Different), (10, Vacuous)] {
         let params = [("code".to_string(), anabranch_core::value::Value::Int(code))].into();
-        let wanted = comparison::Options { budget: 100_000, ..comparison::Options::default() };
+        let options = comparison::Options { budget: 100_000, ..comparison::Options::default() };
         let checked =
-            of_compiled(door::door::protocol(), door::edited::protocol(), &params, &wanted).unwrap();
+            of_compiled(door::door::protocol(), door::edited::protocol(), &params, &options).unwrap();
         assert_eq!(checked.judgement(), judgement, "{code}: {checked}");
     }
 }
@@ -857,7 +857,7 @@ mod purse {
         protocol purse;
         role store;
         request put(key: Bytes) -> () at store;
-        request get(wanted: Option<Bytes>) -> () at store;
+        request get(expected: Option<Bytes>) -> () at store;
         at store {
             var balance(n: u64) = 100;
             table has(key: Bytes);

@@ -116,10 +116,10 @@ mod mixes {
             pairs(x, i) <= put(_, x), for i in 0..2;
             view size(x => count(i)) <= pairs(x, i);
             view extra(x, n - 2) <= size(x, n);
-            table lives(n: u64);
-            lives(n) <= start(n);
+            table incarnations(n: u64);
+            incarnations(n) <= start(n);
             view alarm(why: String);
-            alarm(format!("life {n}")) <= lives(n);
+            alarm(format!("life {n}")) <= incarnations(n);
         }
         never odd() <= over(a) at _, under(b) at _, extra(_, c) at _, if a + b + c > 0;
     }

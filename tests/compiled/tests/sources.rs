@@ -213,12 +213,12 @@ fn untested_concurrent_pairs_are_reported() {
     let protocol = anabranch_lang::parse_str(IMPATIENT).protocol.expect("a protocol");
     for scripts in [Some(1), None] {
         let options = Options { scripts, budget: 5_000, ..Options::default() };
-        let said =
+        let message =
             of_sources(&protocol, &protocol, &Items::default(), &options).expect("it runs").to_string();
         assert_eq!(
-            said.contains("never sent concurrently by two clients: put with put"),
+            message.contains("never sent concurrently by two clients: put with put"),
             scripts.is_some(),
-            "{said}"
+            "{message}"
         );
     }
 }

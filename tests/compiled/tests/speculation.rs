@@ -43,8 +43,9 @@ fn commits() -> Result<Tester, Vec<String>> {
 fn numbers() -> Result<Tester, Vec<String>> {
     let tester = Tester::new(numbers::protocol(), Layout::of(&[1, 3]), Default::default())?;
     let check = |end: &RunEnd<'_>| {
-        let mut told = BTreeSet::new();
-        match end.calls.iter().filter_map(|call| end.reply(call)).find(|reply| !told.insert(reply.clone())) {
+        let mut replies = BTreeSet::new();
+        match end.calls.iter().filter_map(|call| end.reply(call)).find(|reply| !replies.insert(reply.clone()))
+        {
             Some(twice) => Err(format!("two clients were told {twice:?}")),
             None => Ok(()),
         }

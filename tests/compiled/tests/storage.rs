@@ -20,7 +20,7 @@ mod texts {
         use crate::storage::{Name, initial, shout};
         role node;
         request put(key: String, tags: Vec<String>) -> (before: Option<String>, tags: Vec<String>) at node;
-        message tell(key: String, n: u8) to node;
+        message notify(key: String, n: u8) to node;
         message named(name: Name) to node;
         message listed(keys: Vec<String>) to node;
         at node {
@@ -35,10 +35,10 @@ mod texts {
             event first(key => min(tags)) <= put(_, key, tags);
             tagged(key, tags) <+ first(key, tags);
             last(max(key)) <+ first(key, _);
-            tagged(key, _) <- tell(key, n), if n % 3 == 0;
-            tell(key, n) @ me <~ tell(other, n), best(other, key), if key != other && key.len() < 9;
-            tell(shout(key), 1) @ me <~ new tagged(key, tags), if tags.len() > 1;
-            named(key) @ me <~ tell(key, _), let Some(tags) = tagged[key], if !tags.contains(&key);
+            tagged(key, _) <- notify(key, n), if n % 3 == 0;
+            notify(key, n) @ me <~ notify(other, n), best(other, key), if key != other && key.len() < 9;
+            notify(shout(key), 1) @ me <~ new tagged(key, tags), if tags.len() > 1;
+            named(key) @ me <~ notify(key, _), let Some(tags) = tagged[key], if !tags.contains(&key);
             names(name) <= named(name), !tagged(name, _);
             names(key) <- put(_, key, _);
             view known(key) <= names(key), best(key, _);
@@ -46,7 +46,7 @@ mod texts {
             view range(min(key), max(key), count(tags)) <= tagged(key, tags);
             listed(keys) @ me <~ new all(keys);
             listed(vec![low, high]) @ me <~ new range(low, high, _), !known(low);
-            tell(key, 2) @ me <~ listed(keys), for key in keys, tagged(key, _);
+            notify(key, 2) @ me <~ listed(keys), for key in keys, tagged(key, _);
         }
     }
 }
@@ -57,9 +57,9 @@ mod tables {
         role node;
         message put(group: u8, slot: u8, payload: Bytes) to node;
         message drop(group: u8, slot: u8) to node;
-        message vote(slot: u8, by: node, life: u8) to node;
+        message vote(slot: u8, by: node, incarnation: u8) to node;
         message ask(group: u8, slot: u8, by: node) to node;
-        message said(group: u8, payload: Bytes) to node;
+        message output(group: u8, payload: Bytes) to node;
         message spread(peers: Vec<node>, payload: Bytes) to node;
         message single(payload: Bytes) to node, once;
         at node {
@@ -69,9 +69,9 @@ mod tables {
             open(g % 2, s % 3, max(p)) <+ put(g, s, p);
             groups(g % 2) <= put(g, ..);
             view idle(g) <= groups(g), !open(g, ..);
-            said(g, Bytes::new()) @ me <~ new idle(g);
-            said(g, p) @ by <~ ask(x, _, by), let g = x % 2, open(g, _, p);
-            said(g, p) @ me <~ put(x, _, p), let g = x % 2, open(g, _, p);
+            output(g, Bytes::new()) @ me <~ new idle(g);
+            output(g, p) @ by <~ ask(x, _, by), let g = x % 2, open(g, _, p);
+            output(g, p) @ me <~ put(x, _, p), let g = x % 2, open(g, _, p);
             open(g % 2, s % 3, _) <- drop(g, s);
 
             table waits(group: u8, slot: u8 => payload: Bytes);
@@ -79,30 +79,30 @@ mod tables {
             waits(g, s, p) <= fresh(g, s, p), !old waits(g, s, _);
             waits(g % 2, s % 3, _) <- drop(g, s);
             view calm(g) <= groups(g), !waits(g, ..);
-            said(g, Bytes::new()) @ me <~ new calm(g);
-            said(g, p) @ me <~ drop(x, _), let g = x % 2, waits(g, _, p);
+            output(g, Bytes::new()) @ me <~ new calm(g);
+            output(g, p) @ me <~ drop(x, _), let g = x % 2, waits(g, _, p);
 
             // A view that is computed from a table's row and a lookup, and that another view counts.
-            table lives(of: node, life: Max<u8>);
-            table votes(slot: u8, by: node, life: Max<u8>);
-            lives(by, s % 4) <= ask(_, s, by);
-            lives(by, _) <- drop(0, _), node(by);
-            votes(s % 3, by, life % 4) <= vote(s, by, life);
+            table incarnations(of: node, incarnation: Max<u8>);
+            table votes(slot: u8, by: node, incarnation: Max<u8>);
+            incarnations(by, s % 4) <= ask(_, s, by);
+            incarnations(by, _) <- drop(0, _), node(by);
+            votes(s % 3, by, incarnation % 4) <= vote(s, by, incarnation);
             votes(s % 3, ..) <- drop(_, s);
-            view counts(s, by) <= votes(s, by, life), if lives[by].unwrap_or(0) <= life;
+            view counts(s, by) <= votes(s, by, incarnation), if incarnations[by].unwrap_or(0) <= incarnation;
             view backing(s => count(by)) <= counts(s, by);
             drop(n as u8, s) @ me <~ new backing(s, n);
             ask(1, s, me) @ by <~ ask(_, x, _), let s = x % 3, node(by), !counts(s, by);
 
             // One message to some of the instances.
-            said(0, p) @ peer <~ spread(peers, p), for peer in peers;
+            output(0, p) @ peer <~ spread(peers, p), for peer in peers;
             on spread(_, p), node(peer), if peer != me {
                 single(p) @ peer <~;
-                said(1, p) @ peer <~;
-                said(2, p) @ other <~ node(other);
+                output(1, p) @ peer <~;
+                output(2, p) @ other <~ node(other);
             }
-            spread(vec![me, by, me], p) @ me <~ single(p), lives(by, _);
-            on said(..) {}
+            spread(vec![me, by, me], p) @ me <~ single(p), incarnations(by, _);
+            on output(..) {}
         }
     }
 }

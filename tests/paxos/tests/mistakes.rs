@@ -32,9 +32,9 @@ fn run(sought: Bug, injected: bool, script: Script, seed: u64) -> Outcome {
     tester.answers = false;
     let commands = commands_and_reads();
     let joining = Value::List([3, 4].map(|i| Value::Addr(1, i)).into());
-    let generator = move |dice: &mut Rng, number: u32| match number {
+    let generator = move |rng: &mut Rng, number: u32| match number {
         0 if grows => ("membership".into(), vec![joining.clone(), Value::List([].into()), Value::Bool(true)]),
-        _ => commands(dice, number),
+        _ => commands(rng, number),
     };
     let workload = Workload::of(protocol, tester.layout.clone(), Arc::new(generator));
     let shape = Shape { clients: 4, requests: 160, faults: Faults::none(), ..Shape::default() };

@@ -67,16 +67,16 @@ anabranch::protocol! {
         frozen_at(n) <= sequencer_freeze(n);
         sequencer_frozen(n, partition) @ me <~ sequencer_freeze(n);
 
-        table sequencer_coming(number: u64, size: u64);
-        sequencer_coming(n, k) <= sequencer_apply(n, k);
+        table sequencer_expected(number: u64, size: u64);
+        sequencer_expected(n, k) <= sequencer_apply(n, k);
 
         view sequencer_whole(number: u64);
         var thawed_to(number: Max<u64>);
         table top_step_kept(number: u64, ballot: u64);
         view top_here(number: u64 => size: u64);
-        sequencer_whole(n) <= sequencer_coming(n, k), if top_here[n].unwrap_or(0) == k;
+        sequencer_whole(n) <= sequencer_expected(n, k), if top_here[n].unwrap_or(0) == k;
         applied_step(n) <= new sequencer_whole(n);
-        sequencer_coming(n, _) <- applied_step(n);
+        sequencer_expected(n, _) <- applied_step(n);
         sequencer_done(n, partition, 0) @ me <~ applied_step(n);
         sequencer_thaw(n, partition) @ me <~ applied_step(n);
         thawed_to(n + 1) <= sequencer_thaw(n, _);
@@ -125,18 +125,18 @@ anabranch::protocol! {
         decide(n) <= new sequencer_all_cold(n);
         sequencer_cold(n, _) <- decide(n);
 
-        table sequencer_told(number: u64, part: u64, size: u64);
+        table sequencer_reported(number: u64, part: u64, size: u64);
         view sequencer_full(number: u64, part: u64);
         event top_out(number: u64, ballot: u64);
         event top_sent(number: u64 => size: u64);
         sequencer_apply(n, top_sent[n].unwrap_or(0)) @ me <~ decide(n);
         sequencer_apply(n, top_sent[n].unwrap_or(0)) @ me <~ start(_), let n = 0u64;
-        sequencer_told(n, i, k) <= sequencer_done(n, i, k);
-        sequencer_full(n, i) <= sequencer_told(n, i, k), if 0 == k;
+        sequencer_reported(n, i, k) <= sequencer_done(n, i, k);
+        sequencer_full(n, i) <= sequencer_reported(n, i, k), if 0 == k;
         view sequencer_applying_voters(n_2 => count(m)) <= sequencer_full(n_2, m);
         view sequencer_all_full(n_2) <= sequencer_applying_voters(n_2, n), if n >= replica.partitions();
         complete(n) <= new sequencer_all_full(n);
-        sequencer_told(n, ..) <- complete(n);
+        sequencer_reported(n, ..) <- complete(n);
         top_out(n, ballot) <= decide(n), new top(ballot);
         top_out(0, ballot) <= start(_), top(ballot);
         top_sent(n, count()) <= top_out(n, ballot);

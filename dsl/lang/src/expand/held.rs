@@ -34,9 +34,9 @@ impl Held {
             all.map(|name| names.fresh(&format!("{called}_{name}")));
         uses.push(use_module!("ticks", called; source, streams, now, last, open, least, waits, free));
         let racing: BTreeMap<RelId, String> = racing(out, role)
-            .map(|rel| (rel, names.fresh(&format!("{}_told", out.relation(rel).name))))
+            .map(|rel| (rel, names.fresh(&format!("{}_responded", out.relation(rel).name))))
             .collect();
-        uses.extend(racing.values().map(|told| use_module!("answered", told; source, told)));
+        uses.extend(racing.values().map(|responded| use_module!("answered", responded; source, responded)));
         for i in 0..out.rules.len() {
             let (mut head, place) = (out.rules[i].head.clone(), out.rules[i].place);
             let Some(rel) = head.relation().filter(|_| out.rules[i].role == role) else { continue };
@@ -57,8 +57,8 @@ impl Held {
             let row = typed_row(vars.iter().zip(types.iter().map(Tokens::stream)));
             uses.push(match racing.get(&rel) {
                 None => use_module!("hold", made; source, made, row, leaves, now, last, least, waits, free),
-                Some(told) => use_module!("hold_first", made;
-                    source, made, row, req = vars[0], told, leaves, now, last, least, waits, free),
+                Some(responded) => use_module!("hold_first", made;
+                    source, made, row, req = vars[0], responded, leaves, now, last, least, waits, free),
             });
         }
         Held { streams, now, open }

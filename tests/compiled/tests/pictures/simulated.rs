@@ -17,13 +17,13 @@ fn simulated_runs_are_printed_and_drawn() {
         assert_eq!(trace.problems(), [""; 0]);
         crashes += trace.steps.iter().filter(|s| matches!(s.what, What::Crash { .. })).count();
         check(&format!("simulated{seed}"), &trace);
-        let told = trace.to_text(Detail::Changes);
+        let text = trace.to_text(Detail::Changes);
         assert!(
-            told.contains("two_pc/src/lib.rs:") && told.contains("  new   "),
-            "rules have places:\n{told}"
+            text.contains("two_pc/src/lib.rs:") && text.contains("  new   "),
+            "rules have places:\n{text}"
         );
         if let Some(directory) = std::env::var_os("PICTURES") {
-            std::fs::write(std::path::Path::new(&directory).join(format!("simulated{seed}.txt")), told)
+            std::fs::write(std::path::Path::new(&directory).join(format!("simulated{seed}.txt")), text)
                 .unwrap();
         }
         assert!(trace.history().operations().unwrap().iter().all(|op| op.f == "commit"));

@@ -12,7 +12,7 @@ fn until(account: &str, end: &str) -> String {
 
 #[test]
 fn a_small_run_is_printed() {
-    let told = runs::small().to_text(Detail::Changes);
+    let text = runs::small().to_text(Detail::Changes);
     let expected = r##"two_pc
 seed 1
      0.500 ms  client.0       asks commit("pay 1")
@@ -25,12 +25,12 @@ seed 1
                               sends [2]
                               reply nothing yet to client.0
      2.074 ms  coordinator.0  sends prepare(coordinator.0, #0.8f3a88d21111, "pay 1") to participant.0 [2]"##;
-    assert_eq!(until(&told, "receives [2]"), expected);
+    assert_eq!(until(&text, "receives [2]"), expected);
 }
 
 #[test]
 fn faults_are_printed() {
-    let told = runs::faulty().to_text(Detail::Changes);
+    let text = runs::faulty().to_text(Detail::Changes);
     for line in [
         "participant.1  CRASHES, incarnation 1 ends",
         "participant.1  RESTARTS as incarnation 2, 1 row on disk",
@@ -42,9 +42,9 @@ fn faults_are_printed() {
         "VIOLATED: split: #0.8f3a88d21111 is applied at participant.0 and refused at coordinator.0",
         "WAL is durable up to 1",
     ] {
-        assert!(told.contains(line), "`{line}` is missing in\n{told}");
+        assert!(text.contains(line), "`{line}` is missing in\n{text}");
     }
-    assert!(!told.contains("still"));
+    assert!(!text.contains("still"));
 }
 
 #[test]
@@ -59,11 +59,11 @@ fn full_detail_includes_the_short_trace() {
 /// A broadcast takes one line, so sixty messages stay below five hundred lines.
 #[test]
 fn a_large_run_is_short() {
-    let told = runs::large().to_text(Detail::Changes);
-    assert!(told.contains("to participant.0 [2], participant.1 [3], participant.2 [4], participant.3 [5]"));
-    assert!(told.lines().count() < 500, "{} lines", told.lines().count());
+    let text = runs::large().to_text(Detail::Changes);
+    assert!(text.contains("to participant.0 [2], participant.1 [3], participant.2 [4], participant.3 [5]"));
+    assert!(text.lines().count() < 500, "{} lines", text.lines().count());
     if let Some(directory) = std::env::var_os("PICTURES") {
-        std::fs::write(std::path::Path::new(&directory).join("large.txt"), told).unwrap();
+        std::fs::write(std::path::Path::new(&directory).join("large.txt"), text).unwrap();
     }
 }
 

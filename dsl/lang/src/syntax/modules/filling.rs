@@ -113,7 +113,7 @@ impl Filling {
             return None;
         }
         let mut here = BTreeSet::new();
-        for statement in said(&module.body) {
+        for statement in flat_statements(&module.body) {
             variables(&statement, part(&statement), &mut here);
         }
         here.retain(|name| !filling.params.contains_key(name) && !filling.own.contains_key(name));
@@ -175,11 +175,11 @@ impl Filling {
             };
             for column in columns {
                 let name = column.name.to_string();
-                let wanted = if is_constant(&column.name) { name.to_lowercase() } else { name.clone() };
+                let preferred = if is_constant(&column.name) { name.to_lowercase() } else { name.clone() };
                 let others = [&variables, globals, &looked_up];
                 column.variable =
-                    numbered(&wanted, |n| is_free(n) && others.iter().all(|all| !all.contains(n)));
-                column.stored = numbered(&wanted, |n| is_free(n) && !stored.contains(n));
+                    numbered(&preferred, |n| is_free(n) && others.iter().all(|all| !all.contains(n)));
+                column.stored = numbered(&preferred, |n| is_free(n) && !stored.contains(n));
                 variables.insert(column.variable.clone());
                 stored.insert(column.stored.clone());
                 renamed.entry(name).or_insert_with(|| column.variable.clone());
@@ -490,12 +490,12 @@ fn at_block(statement: &[TokenTree]) -> Option<(&Ident, &Group)> {
 }
 
 /// The statements of a module, also those in `at` blocks, without comments.
-pub(super) fn said(body: &[TokenTree]) -> Vec<Vec<TokenTree>> {
+pub(super) fn flat_statements(body: &[TokenTree]) -> Vec<Vec<TokenTree>> {
     let mut out = Vec::new();
     for statement in statements(body, &mut Vec::new()) {
         let (_, plain) = docs_of(statement);
         match at_block(plain) {
-            Some((_, block)) => out.extend(said(&flatten(block.stream()))),
+            Some((_, block)) => out.extend(flat_statements(&flatten(block.stream()))),
             None => out.push(plain.to_vec()),
         }
     }
@@ -504,11 +504,11 @@ pub(super) fn said(body: &[TokenTree]) -> Vec<Vec<TokenTree>> {
 
 /// The names under which a module reads or writes relations.
 pub(super) fn relations(body: &[TokenTree]) -> Vec<Ident> {
-    let said = said(body);
+    let flat_statements = flat_statements(body);
     let mut variables = BTreeSet::new();
-    said.iter().for_each(|statement| self::variables(statement, part(statement), &mut variables));
+    flat_statements.iter().for_each(|statement| self::variables(statement, part(statement), &mut variables));
     let mut out = Vec::new();
-    for statement in said.iter().filter(|statement| part(statement) != Part::Use) {
+    for statement in flat_statements.iter().filter(|statement| part(statement) != Part::Use) {
         relations_in(statement, true, &variables, &mut out);
     }
     out

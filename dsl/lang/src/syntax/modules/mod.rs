@@ -16,7 +16,7 @@ use crate::diag::Diagnostic;
 use crate::ir::Protocol;
 use crate::token::cursor::{flatten, is_punct, is_word};
 use declared::{Module, Origin, named};
-use filling::{Filling, declared, relations, said};
+use filling::{Filling, declared, flat_statements, relations};
 use proc_macro2::{Delimiter, Group, Ident, Literal, Punct, Spacing, Span, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -74,7 +74,8 @@ pub(crate) fn expand(
         return (rest, Vec::new());
     }
     expander.globals(&rest);
-    expander.declared = said(&rest).iter().filter_map(|s| declared(s)).map(ToString::to_string).collect();
+    expander.declared =
+        flat_statements(&rest).iter().filter_map(|s| declared(s)).map(ToString::to_string).collect();
     mentioned(&rest, &mut expander.mentioned);
     let before = expander.errors.len();
     let out = loop {
@@ -267,8 +268,9 @@ impl Expander<'_> {
             self.declare(module.placed(literal.span()));
         }
         // Spans in another file are meaningless in this one.
-        let told = |d: Diagnostic| Diagnostic::error(d.code, literal.span(), d.message).here("in this file");
-        self.errors.extend(errors.into_iter().map(told));
+        let at_literal =
+            |d: Diagnostic| Diagnostic::error(d.code, literal.span(), d.message).here("in this file");
+        self.errors.extend(errors.into_iter().map(at_literal));
     }
 
     fn declare(&mut self, module: Module) {
@@ -468,7 +470,7 @@ impl Expander<'_> {
     /// modules.
     fn declares(&self, module: &Module, around: &[String]) -> Vec<Ident> {
         let mut out = Vec::new();
-        for statement in said(&module.body) {
+        for statement in flat_statements(&module.body) {
             out.extend(declared(&statement).cloned());
             let [TokenTree::Ident(word), _, TokenTree::Ident(name), TokenTree::Group(arguments), ..] =
                 &statement[..]
