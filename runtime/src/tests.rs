@@ -1,5 +1,6 @@
 //! Tests of the driver's own responsibilities, with nodes that are written directly in Rust.
 
+mod backpressure;
 mod calls;
 mod durable;
 mod faults;
@@ -8,7 +9,6 @@ mod links;
 mod members;
 mod mock;
 mod power;
-mod pressure;
 mod speculation;
 #[cfg(feature = "tls")]
 mod tls;

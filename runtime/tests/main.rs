@@ -3,9 +3,9 @@
 mod calls;
 mod copies;
 mod costs;
+mod data_dirs;
 mod facts;
 mod flood;
-mod folders;
 mod replicas;
 mod scaled;
 mod ui;

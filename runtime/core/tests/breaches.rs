@@ -4,7 +4,7 @@
 //! They check that committed responses are never lost, that the surviving state is consistent, and that each injected
 //! bug is detected.
 
-use crate::town;
+use crate::cluster;
 #[allow(dead_code)]
 use anabranch_test_support::Rng;
 
@@ -13,11 +13,11 @@ use anabranch_core::link::directory::Directory;
 use anabranch_core::link::points::ALL_RECORDS;
 use anabranch_core::node::{NodeIndex, instance_of};
 use anabranch_core::value::Value;
+use cluster::TestCluster;
+use cluster::mock::{ASK, Mock, Relay};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
-use town::Town;
-use town::mock::{ASK, Mock, Relay};
 
 const NODES: u32 = 3;
 const BACK: u32 = 2;
@@ -38,7 +38,7 @@ enum Fault {
 }
 
 struct World {
-    town: Town,
+    cluster: TestCluster,
     rng: Rng,
     fault: Fault,
     /// By node: its incarnation, where earlier incarnations ended, and its durable WAL while it is down.
@@ -65,11 +65,11 @@ impl World {
     fn new(seed: u64, fault: Fault) -> World {
         let mut protocol = Mock::new(Relay::default(), &["front", "back"]);
         protocol.by = Some(0);
-        let mut town = Town::new(protocol.shared(), &[2, 1]);
-        town.cut_off = (!seed.is_multiple_of(4)).then_some(Duration::from_secs(1));
-        town.breach = if let Fault::Breaks(breach) = fault { Some(breach) } else { None };
+        let mut cluster = TestCluster::new(protocol.shared(), &[2, 1]);
+        cluster.cut_off = (!seed.is_multiple_of(4)).then_some(Duration::from_secs(1));
+        cluster.breach = if let Fault::Breaks(breach) = fault { Some(breach) } else { None };
         let mut world = World {
-            town,
+            cluster,
             rng: Rng(seed),
             fault,
             starts: [0; 3],
@@ -85,9 +85,9 @@ impl World {
             leaving: None,
         };
         (0..NODES).for_each(|node| world.start(node));
-        (0..2).for_each(|front| _ = world.town.client(7 + front));
-        world.town.quick = true;
-        world.town.client(9);
+        (0..2).for_each(|front| _ = world.cluster.client(7 + front));
+        world.cluster.quick = true;
+        world.cluster.client(9);
         world.pass(100);
         world
     }
@@ -95,7 +95,7 @@ impl World {
     fn start(&mut self, node: u32) {
         let at = node as usize;
         if let Some(directories) = &self.directories {
-            self.town.directory = directories[at].clone();
+            self.cluster.directory = directories[at].clone();
         }
         if node == 0 && self.lost {
             return self.replace();
@@ -109,14 +109,14 @@ impl World {
         if self.fault == Fault::Forgetful {
             log.pop();
         }
-        self.town.speculate(node, self.starts[at], log, &self.ends[at]);
-        self.town.host(node).outside.early = self.fault == Fault::Early;
+        self.cluster.speculate(node, self.starts[at], log, &self.ends[at]);
+        self.cluster.host(node).outside.early = self.fault == Fault::Early;
     }
 
     fn kill(&mut self, node: u32) {
         if self.down[node as usize].is_none() {
-            self.down[node as usize] = Some(self.town.kill(node));
-            self.town.still.retain(|other| *other != node);
+            self.down[node as usize] = Some(self.cluster.kill(node));
+            self.cluster.still.retain(|other| *other != node);
         }
     }
 
@@ -124,10 +124,10 @@ impl World {
     /// other, and can write.
     fn replace(&mut self) {
         self.pass(500);
-        let (now, lately) = (self.town.now, Duration::from_millis(500));
+        let (now, lately) = (self.cluster.now, Duration::from_millis(500));
         let mut hears = |one: u32, other: u32| {
-            self.down[one as usize].is_none() && !self.town.still.contains(&one) && {
-                let seen = self.town.host(one).peer(NodeIndex(other), now);
+            self.down[one as usize].is_none() && !self.cluster.still.contains(&one) && {
+                let seen = self.cluster.host(one).peer(NodeIndex(other), now);
                 seen.connected && seen.silent < lately
             }
         };
@@ -136,7 +136,7 @@ impl World {
             (self.lost, self.asked.1, self.down[0]) = (false, self.asked.0.len(), None);
             self.ends[0] = vec![(self.starts[0] + 8, ALL_RECORDS)];
             self.starts[0] += 9;
-            self.town.speculate(0, self.starts[0], Vec::new(), &self.ends[0]);
+            self.cluster.speculate(0, self.starts[0], Vec::new(), &self.ends[0]);
         }
     }
 
@@ -149,11 +149,13 @@ impl World {
 
     /// Makes the running node `by` change a member slot, as `anabranch member` does. Returns whether it did.
     fn change(&mut self, by: u32, node: u32, address: Option<SocketAddr>) -> bool {
-        if self.down[by as usize].is_some() || self.town.still.contains(&by) || self.directory().is_absent(by)
+        if self.down[by as usize].is_some()
+            || self.cluster.still.contains(&by)
+            || self.directory().is_absent(by)
         {
             return false;
         }
-        let host = self.town.host(by);
+        let host = self.cluster.host(by);
         if host.change(node, address).is_err() {
             return false;
         }
@@ -190,17 +192,17 @@ impl World {
 
     /// Advances time. Nodes that exit by themselves are marked as down, with their remaining WALs.
     fn pass(&mut self, ms: u64) {
-        self.town.pass(ms);
+        self.cluster.pass(ms);
         if let Some(directories) = &mut self.directories {
-            for (node, kept) in &self.town.directories {
+            for (node, kept) in &self.cluster.directories {
                 directories[*node as usize].merge(kept);
             }
         }
-        for (node, log) in std::mem::take(&mut self.town.left) {
+        for (node, log) in std::mem::take(&mut self.cluster.left) {
             if self.directory().since(node) > self.starts[node as usize] {
                 // Its member slot was changed, so this exit is expected.
-                let why = self.town.ended.iter().rposition(|(ended, _)| *ended == node);
-                self.town.ended.remove(why.expect("it has ended"));
+                let why = self.cluster.ended.iter().rposition(|(ended, _)| *ended == node);
+                self.cluster.ended.remove(why.expect("it has ended"));
             }
             let last = log.len() as u64;
             let own = self.ends[node as usize].iter_mut().filter(|(_, end)| *end != ALL_RECORDS);
@@ -209,7 +211,7 @@ impl World {
             self.cut_off += 1;
         }
         self.follow_thread();
-        for client in &mut self.town.clients[..THREAD] {
+        for client in &mut self.cluster.clients[..THREAD] {
             let done = client.done.drain(..).filter(|done| done.outcome.is_ok());
             self.answered.extend(done.map(|done| done.token));
         }
@@ -217,7 +219,7 @@ impl World {
 
     /// The speculative client starts a barrier after each response. After a rollback, a new session replaces it.
     fn follow_thread(&mut self) {
-        let thread = &mut self.town.clients[THREAD];
+        let thread = &mut self.cluster.clients[THREAD];
         for done in std::mem::take(&mut thread.done).into_iter().filter(|done| done.outcome.is_ok()) {
             self.heard.push(done.token);
             thread.barrier(self.heard.len() as u64);
@@ -231,8 +233,8 @@ impl World {
         let ends = |&(covered, certain): &(u64, bool)| !certain || covered == 3 && self.heard.len() == 3;
         if passed.iter().any(ends) {
             self.heard.clear();
-            self.town.clients.pop();
-            self.town.client(session + 1);
+            self.cluster.clients.pop();
+            self.cluster.client(session + 1);
         }
     }
 
@@ -242,18 +244,18 @@ impl World {
             return;
         }
         let most = if all { u64::MAX } else { 1 + self.rng.below(4) };
-        let desk = &mut self.town.host(node).outside;
-        let last = desk.log.as_ref().map_or(0, |log| log.len() as u64);
-        desk.durable = desk.durable.saturating_add(most).min(last);
+        let environment = &mut self.cluster.host(node).outside;
+        let last = environment.log.as_ref().map_or(0, |log| log.len() as u64);
+        environment.durable = environment.durable.saturating_add(most).min(last);
     }
 
     fn ask(&mut self, client: usize, front: u32) {
         let route = (0..).find(|&route| instance_of(route, 2) == front).map(u64::from);
-        let (now, number) = (self.town.now, self.next);
+        let (now, number) = (self.cluster.now, self.next);
         self.next += 1;
         self.asked.0.extend((front == 0).then_some(number));
         let timeout = Duration::from_secs(30);
-        self.town.clients[client].submit(ASK, &number.to_le_bytes(), route, number, timeout, now);
+        self.cluster.clients[client].submit(ASK, &number.to_le_bytes(), route, number, timeout, now);
     }
 
     fn happens(&mut self) {
@@ -265,15 +267,15 @@ impl World {
             0 if self.down[node as usize].is_none() => self.kill(node),
             1..3 => self.start(node),
             26 if self.down[0].is_some() && self.fault == Fault::None => self.lost = true,
-            3 => self.town.still.push(node),
-            4..6 => self.town.still.retain(|other| *other != node),
+            3 => self.cluster.still.push(node),
+            4..6 => self.cluster.still.retain(|other| *other != node),
             6 => self.pass(700),
             7..20 => self.sync(node, false),
-            20 if self.town.apart.is_empty() => {
+            20 if self.cluster.apart.is_empty() => {
                 let other = (node + 1) % NODES;
-                self.town.part(node, other);
+                self.cluster.part(node, other);
             }
-            20 => self.town.apart.clear(),
+            20 => self.cluster.apart.clear(),
             21..26 => {
                 let front = self.rng.below(2) as u32;
                 self.ask(THREAD, front);
@@ -295,7 +297,7 @@ impl World {
             },
             _ => panic!("a row"),
         };
-        self.town.host(node).node().rows("state").expect("a table").into_iter().map(number).collect()
+        self.cluster.host(node).node().rows("state").expect("a table").into_iter().map(number).collect()
     }
 
     /// Runs without faults: all nodes are up, and their disks work.
@@ -315,15 +317,15 @@ impl World {
     /// Runs until quiescence. Returns the violation, if any, and the number of fenced nodes.
     fn run(mut self) -> (Option<String>, u64) {
         (0..150).for_each(|_| self.happens());
-        self.town.still.clear();
-        self.town.apart.clear();
+        self.cluster.still.clear();
+        self.cluster.apart.clear();
         // A silent connection times out after five seconds.
         self.rest(7000);
         let last = self.next;
         (0..2).for_each(|front| self.ask(front as usize, front));
         self.rest(2000);
         let odd = |(_, why): &&(u32, String)| !why.contains("was silent for too long");
-        if let Some((node, why)) = self.town.ended.iter().find(odd) {
+        if let Some((node, why)) = self.cluster.ended.iter().find(odd) {
             return (Some(format!("node {node} ended: {why}")), self.cut_off);
         }
         if let Some(node) = self.down.iter().position(Option::is_some) {

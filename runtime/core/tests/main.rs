@@ -1,9 +1,10 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
-mod arbiter;
 mod barrier;
 mod breaches;
+mod cluster;
 mod data;
+mod fencing;
 mod fuzz;
 mod host;
 mod log;
@@ -13,4 +14,3 @@ mod session;
 mod speculation;
 mod stable;
 mod store;
-mod town;

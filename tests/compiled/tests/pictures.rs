@@ -4,4 +4,4 @@
 mod diagram;
 mod runs;
 mod simulated;
-mod told;
+mod text;

@@ -1,4 +1,4 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
 mod exhaustive;
-mod mistakes;
+mod injected_bugs;

@@ -4,7 +4,7 @@
 //! Every node keeps the dependencies of its state as a set of [`Points`]. Nodes announce their durable positions and,
 //! after a restart, where their earlier incarnations ended (`ends.rs`). That decides what is lost, without a
 //! coordinator. A node that depends on a lost record rolls back to the state before the first input that did
-//! (`rollback.rs`, after Strom and Yemini 1985, and Damani and Garg 1996). Silent nodes can be fenced (`arbiter.rs`).
+//! (`rollback.rs`, after Strom and Yemini 1985, and Damani and Garg 1996). Silent nodes can be fenced (`fencing.rs`).
 //!
 //! An fsync starts when something waits for it: a node with an output for a client asks the nodes whose records that
 //! output depends on. So a request costs one fsync at each node, and a node that depends on no unsynced records gets no
@@ -14,13 +14,13 @@
 //! A node that does not speculate is external to those that do, and sends only what is certain.
 
 mod ahead;
-mod arbiter;
 mod ends;
+mod fencing;
 mod gather;
 mod journal;
 mod rollback;
 
-pub use arbiter::Breach;
+pub use fencing::Breach;
 
 use super::conn::Sock;
 use super::durability::Durability;
@@ -35,8 +35,8 @@ use crate::node::{Broken, Node};
 use crate::wal::{Note, RecoveredHistory, push_note};
 use crate::wire::{Reader, WireError, put_varint};
 use ahead::Ahead;
-use arbiter::Fencing;
 use ends::Ends;
+use fencing::Fencing;
 use gather::Gather;
 use journal::Journal;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! `Town`, a test cluster: hosts and clients with in-memory connections and a simulated clock. Tests decide when each
+//! `TestCluster`, a test cluster: hosts and clients with in-memory connections and a simulated clock. Tests decide when each
 //! host's WAL becomes durable.
 
 #[path = "../../../src/tests/mock.rs"]
@@ -93,7 +93,7 @@ impl Drop for Pipe {
 
 /// A host's simulated environment: a disk that may hang, and outgoing connections that are not yet accepted.
 #[derive(Default)]
-pub struct Desk {
+pub struct TestEnvironment {
     pub dialled: Vec<(u32, Pipe)>,
     /// The simulated disk backlog, in bytes.
     pub hangs_with: usize,
@@ -111,7 +111,7 @@ pub struct Desk {
     pub called: Vec<u8>,
 }
 
-impl Environment for Desk {
+impl Environment for TestEnvironment {
     type Sock = Pipe;
     type Error = Infallible;
     fn dial(&mut self, node: u32, _: usize) -> io::Result<Pipe> {
@@ -161,7 +161,7 @@ impl Environment for Desk {
 }
 
 /// Hosts and their clients.
-pub struct Town {
+pub struct TestCluster {
     pub protocol: Arc<dyn Protocol>,
     pub layout: Arc<Layout>,
     pub limits: Limits,
@@ -192,7 +192,7 @@ pub struct Town {
     /// Connections between nodes.
     wires: Vec<((u32, u32), Weak<RefCell<[Half; 2]>>)>,
     /// The running hosts with their node indices, in order of start.
-    pub hosts: Vec<(u32, Host<Desk>)>,
+    pub hosts: Vec<(u32, Host<TestEnvironment>)>,
     pub clients: Vec<Client<Pipe>>,
     pub ended: Vec<(u32, String)>,
     /// The durable WALs of nodes that exited by themselves.
@@ -206,13 +206,13 @@ pub struct Town {
     pub now: Duration,
 }
 
-impl Town {
-    pub fn new(protocol: Arc<dyn Protocol>, nodes: &[u32]) -> Town {
+impl TestCluster {
+    pub fn new(protocol: Arc<dyn Protocol>, nodes: &[u32]) -> TestCluster {
         let layout = Arc::new(Layout::of(nodes));
         let (hosts, clients, ended) = (Vec::new(), Vec::new(), Vec::new());
         let (limits, now, directory) = (Limits::default(), Duration::ZERO, Directory::default());
         let (committing, apart) = (Vec::new(), Vec::new());
-        Town {
+        TestCluster {
             wires: Vec::new(),
             tapped: None,
             protocol,
@@ -265,7 +265,7 @@ impl Town {
         config.directory = self.directory.clone();
         config.address = self.address;
         config.numbers_are_timestamps = true;
-        let (mut fresh, mut desk) = (self.protocol.node(setup), Desk::default());
+        let (mut fresh, mut environment) = (self.protocol.node(setup), TestEnvironment::default());
         if let Some((log, ends)) = log {
             let recovered = Recovered {
                 incarnation,
@@ -286,30 +286,30 @@ impl Town {
             let (cut_off, breach) = (self.cut_off, self.breach);
             let speculates = SpeculationConfig { nodes, ends, past: Some(past), every, cut_off, breach };
             config.speculates = Some(speculates).filter(|speculates| speculates.nodes[node as usize]);
-            (desk.durable, desk.log) = (log.len() as u64, Some(log));
+            (environment.durable, environment.log) = (log.len() as u64, Some(log));
         }
-        let host = Host::new(config, fresh, desk, self.now).expect("nothing fails");
+        let host = Host::new(config, fresh, environment, self.now).expect("nothing fails");
         self.hosts.push((node, host));
     }
 
     /// The host of a running node.
-    pub fn host(&mut self, node: u32) -> &mut Host<Desk> {
+    pub fn host(&mut self, node: u32) -> &mut Host<TestEnvironment> {
         let found = self.hosts.iter_mut().find(|(number, _)| *number == node);
         &mut found.expect("it runs").1
     }
 
     /// Makes all of a node's WAL durable.
     pub fn sync(&mut self, node: u32) {
-        let desk = &mut self.host(node).outside;
-        desk.durable = desk.log.as_ref().map_or(0, |log| log.len() as u64);
+        let environment = &mut self.host(node).outside;
+        environment.durable = environment.log.as_ref().map_or(0, |log| log.len() as u64);
     }
 
     /// Kills a node, and returns its durable records.
     pub fn kill(&mut self, node: u32) -> Vec<Vec<u8>> {
         let at = self.hosts.iter().position(|(number, _)| *number == node).expect("it runs");
-        let desk = self.hosts.remove(at).1.outside;
-        let mut log = desk.log.unwrap_or_default();
-        log.truncate(desk.durable as usize);
+        let environment = self.hosts.remove(at).1.outside;
+        let mut log = environment.log.unwrap_or_default();
+        log.truncate(environment.durable as usize);
         log
     }
 
