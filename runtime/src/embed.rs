@@ -273,10 +273,10 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
         let numbered = cluster.nodes.iter().zip(0..);
         let mut ended: Vec<NodeIndex> =
             numbered.filter(|(slot, _)| finished(slot)).map(|(_, i)| NodeIndex(i)).collect();
-        let mut given_up = Vec::new();
+        let mut evicted = Vec::new();
         for &node in &ended {
             let exit = cluster.crash(node);
-            given_up.extend(matches!(exit, Some(Exit::Evicted { .. })).then_some(node));
+            evicted.extend(matches!(exit, Some(Exit::Evicted { .. })).then_some(node));
             cluster.nodes[node.0 as usize].why_ended = exit.map(|exit| exit.to_string());
         }
         for order in supervisor.orders(now) {
@@ -295,7 +295,7 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
             }
         }
         for node in ended {
-            if let Some(Restart { after, .. }) = supervisor.ended(node, given_up.contains(&node), now) {
+            if let Some(Restart { after, .. }) = supervisor.ended(node, evicted.contains(&node), now) {
                 let when = if after.is_zero() { "at once".into() } else { format!("in {after:?}") };
                 tracing::warn!(node = %cluster.deployment.node_name(node), "is started again {when}");
             }

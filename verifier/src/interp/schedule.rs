@@ -7,7 +7,7 @@ use super::head::rows;
 use super::table::{Conflict, is_lattice, same_key};
 use crate::engine::{Answer, Answered, Facts, Row, Sent};
 use crate::eval::symbol;
-use anabranch_core::code::lazy_forget_applies;
+use anabranch_core::code::may_forget;
 use anabranch_core::data::StableHasher;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
@@ -74,7 +74,7 @@ impl Program {
                     for pattern in self.head_rows(rule, &patterns, world, moment).into_keys() {
                         let seen =
                             |h: &mut StableHasher| pattern.iter().flatten().for_each(|v| v.stable_hash(h));
-                        if *forget && self.lazy && !lazy_forget_applies(moment.args.seed, rel.0, seen) {
+                        if *forget && self.lazy && !may_forget(moment.args.seed, rel.0, seen) {
                             continue;
                         }
                         let matches = |row: &&Row| {

@@ -27,7 +27,7 @@
 //!   ([`Scope::repeats`]), just as timers fire then. A request may contain parts of earlier responses ([`response_part`](crate::workload::response_part)), which
 //!   are filled in when it is sent.
 //! - **External functions** complete each call at any later tick, with one of several results or a failure
-//!   (`outside.rs`). A crash of the calling node loses the result.
+//!   (`external.rs`). A crash of the calling node loses the result.
 //! - **Limits.** A program that counts its timer firings has infinitely many states. [`Scope::limits`] bounds how many
 //!   rows of a timer fire in a run, and [`Scope::limits_after_crash`] how many fire after a crash. Like the number of crashes, these
 //!   bounds define the scope.

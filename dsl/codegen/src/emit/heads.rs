@@ -77,7 +77,7 @@ impl Cx<'_> {
                 quote! {{
                     let __key = #key;
                     if !self.__lazy
-                        || __core::code::lazy_forget_applies(__args.seed, #number, |__h: &mut __core::data::StableHasher| {
+                        || __core::code::may_forget(__args.seed, #number, |__h: &mut __core::data::StableHasher| {
                             #(__core::data::Data::stable_hash(&__key.#fields, __h);)*
                             let _ = __h;
                         })

@@ -137,7 +137,7 @@ pub fn random(seed: u64, leaf: u32, hole: u64, binding: impl FnOnce(&mut StableH
 
 /// Whether a lazy `forget` rule ([`crate::node::Node::lazy`]) sees the fact that gives this row's key; otherwise it
 /// never does. True for half of the keys, and the same for every evaluator of the tick.
-pub fn lazy_forget_applies(seed: u64, relation: u32, key: impl FnOnce(&mut StableHasher)) -> bool {
+pub fn may_forget(seed: u64, relation: u32, key: impl FnOnce(&mut StableHasher)) -> bool {
     random(seed, u32::MAX, u64::from(relation), key) & 1 == 1
 }
 

@@ -51,8 +51,8 @@ pub trait Environment {
     fn durable(&mut self) -> Result<u64, Self::Error>;
     /// The bytes that are appended but not durable.
     fn unsynced_bytes(&self) -> usize;
-    /// Whether the WAL has grown enough for a snapshot. The `incoming` bytes ([`Node::incoming_snapshot_bytes`]) do not count,
-    /// because a snapshot would write them again.
+    /// Whether the WAL has grown enough for a snapshot. The `incoming` bytes
+    /// ([`Node::incoming_snapshot_bytes`]) do not count, because a snapshot would write them again.
     fn wants_snapshot(&self, incoming: u64) -> bool;
     /// Replaces the records up to `record` by a snapshot of `node`, which is in the state after that record.
     fn snapshot(&mut self, node: &dyn Node, record: u64);

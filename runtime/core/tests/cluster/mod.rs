@@ -1,4 +1,4 @@
-//! `TestCluster`, a test cluster: hosts and clients with in-memory connections and a simulated clock. Tests decide when each
+//! A test cluster: hosts and clients with in-memory connections and a simulated clock. Tests decide when each
 //! host's WAL becomes durable.
 
 #[path = "../../../src/tests/mock.rs"]

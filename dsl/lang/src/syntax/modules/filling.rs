@@ -504,11 +504,11 @@ pub(super) fn flat_statements(body: &[TokenTree]) -> Vec<Vec<TokenTree>> {
 
 /// The names under which a module reads or writes relations.
 pub(super) fn relations(body: &[TokenTree]) -> Vec<Ident> {
-    let flat_statements = flat_statements(body);
+    let all = flat_statements(body);
     let mut variables = BTreeSet::new();
-    flat_statements.iter().for_each(|statement| self::variables(statement, part(statement), &mut variables));
+    all.iter().for_each(|statement| self::variables(statement, part(statement), &mut variables));
     let mut out = Vec::new();
-    for statement in flat_statements.iter().filter(|statement| part(statement) != Part::Use) {
+    for statement in all.iter().filter(|statement| part(statement) != Part::Use) {
         relations_in(statement, true, &variables, &mut out);
     }
     out

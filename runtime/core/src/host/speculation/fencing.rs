@@ -40,16 +40,22 @@ const MISLED: &str = "ignores this node, because a fencing coordinator that has 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Breach {
     /// The node forgets the dependencies of its state.
+    #[serde(rename = "Forgets")]
     ForgetDependencies,
     /// Outgoing frames carry the dependencies that the state had before the latest messages.
+    #[serde(rename = "Order")]
     SendOldDependencies,
     /// The node accepts messages that depend on lost records.
+    #[serde(rename = "Void")]
     AcceptLostDependencies,
     /// The node accepts results of calls that it made in a state that was rolled back.
+    #[serde(rename = "Answers")]
     AcceptRolledBackResults,
     /// The node ignores that it was fenced. As the coordinator, it acknowledges reports from fenced incarnations.
+    #[serde(rename = "Stale")]
     IgnoreFencing,
     /// The node treats the WAL position of a peer's new incarnation as that of the old one.
+    #[serde(rename = "Mixed")]
     ConfuseIncarnations,
 }
 
