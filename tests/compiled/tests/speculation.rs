@@ -43,8 +43,9 @@ fn commits() -> Result<Tester, Vec<String>> {
 fn numbers() -> Result<Tester, Vec<String>> {
     let tester = Tester::new(numbers::protocol(), Layout::of(&[1, 3]), Default::default())?;
     let check = |end: &RunEnd<'_>| {
-        let mut told = BTreeSet::new();
-        match end.calls.iter().filter_map(|call| end.reply(call)).find(|reply| !told.insert(reply.clone())) {
+        let mut replies = BTreeSet::new();
+        match end.calls.iter().filter_map(|call| end.reply(call)).find(|reply| !replies.insert(reply.clone()))
+        {
             Some(twice) => Err(format!("two clients were told {twice:?}")),
             None => Ok(()),
         }
@@ -136,7 +137,10 @@ fn a_runtime_that_breaks_a_rule_is_caught() {
         ("reports records as durable too early", Runtime { releases_early: true, ..Runtime::default() }),
         ("lacks its last durable record", Runtime { loses_a_record: true, ..Runtime::default() }),
         ("hides what it has lost", Runtime { hides_losses: true, ..Runtime::default() }),
-        ("forgets its dependencies", Runtime { breach: Some(Breach::Forgets), ..Runtime::default() }),
+        (
+            "forgets its dependencies",
+            Runtime { breach: Some(Breach::ForgetDependencies), ..Runtime::default() },
+        ),
     ];
     let faults = Faults::none().with(Kind::Power, 3.0).with(Kind::Disk, 2.0).with(Kind::Partition, 2.0);
     let mut escaped = Vec::new();

@@ -25,6 +25,7 @@ mod conn;
 mod connect;
 mod counters;
 mod durability;
+mod environment;
 mod exit;
 mod gone;
 mod group;
@@ -32,7 +33,6 @@ mod housekeeping;
 mod links;
 mod membership;
 mod network;
-mod outside;
 mod peers;
 mod quota;
 mod receive;
@@ -46,12 +46,12 @@ pub use backpressure::PROGRESS_TIMEOUT;
 pub use config::{Config, Limits, Pace};
 pub use conn::{Fill, Sock, WrongPeer, append_by};
 pub use counters::Counters;
+pub use environment::{Environment, HostObserver};
 pub use exit::Exit;
 pub use gone::{HEARD, LEFT};
 pub use group::GroupPolicy;
 pub use links::STRANGERS;
 pub use membership::{DEPLOYMENT, MembershipError};
-pub use outside::{Environment, HostObserver};
 pub use speculation::{Breach, SpeculationConfig};
 pub use trace::{Input, Span};
 
@@ -171,7 +171,7 @@ impl<O: Environment> Host<O> {
             return Err(Exit::Outlived { fellow: self.config.name_of(member).into() });
         }
         if self.handshakes.must_exit() {
-            return Err(Exit::GivenUp { by: None });
+            return Err(Exit::Evicted { by: None });
         }
         if self.members.has_news() {
             self.adopt_directory(now)?;
@@ -330,8 +330,8 @@ impl<O: Environment> Host<O> {
     }
 
     /// Whether this node applies backpressure, so that no node takes requests.
-    pub fn is_pressed(&self) -> bool {
-        self.backpressure.is_pressed()
+    pub fn has_backpressure(&self) -> bool {
+        self.backpressure.has_backpressure()
     }
 
     /// Whether the journal and the held messages of a speculating node have reached their limit.
