@@ -22,8 +22,8 @@ pub fn shared(protocol: &'static dyn Protocol) -> Arc<dyn Protocol> {
 
 /// Looks up a protocol by name.
 pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol> {
-    protocols.iter().copied().find(|p| p.name() == name).ok_or_else(|| {
-        let all: Vec<&str> = protocols.iter().map(|p| p.name()).collect();
+    protocols.iter().copied().find(|p| p.name == name).ok_or_else(|| {
+        let all: Vec<&str> = protocols.iter().map(|p| p.name).collect();
         let help = match all.is_empty() {
             _ if std::path::Path::new(name).is_file() => {
                 "this command takes the name of a compiled protocol, \

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 /// Nodes compare fingerprints in their handshake, and counterexamples store them. A fingerprint hashes the
-/// canonical text and the `Debug` output of `Schema`, so renaming a variant of `Schema` changes the wire format.
+/// tokens that the printer gives and the schemas, so a change to the printer can change the wire format.
 #[test]
 fn fingerprints() {
     let all = anabranch_cli::library::protocols();

@@ -45,7 +45,7 @@ pub(crate) fn start_logs(format: Format) -> Result<()> {
 
 /// Runs the node that the supervisor specifies, until the supervisor releases it.
 pub(crate) fn launched(protocols: &Protocols) -> ! {
-    let find = |name: &str| protocols.iter().copied().find(|p| p.name() == name).map(shared);
+    let find = |name: &str| protocols.iter().copied().find(|p| p.name == name).map(shared);
     // The supervisor interprets this exit code, which is more detailed than those of `Exit`.
     std::process::exit(launch::child(find))
 }

@@ -250,7 +250,7 @@ impl<'a> Site<'a> {
     /// containers have to be replaced.
     fn put_image(&self, bundle: &bundle::Bundle) -> Result<(String, String)> {
         let program = self.put_program()?;
-        self.put("Dockerfile", &self.fill(include_str!("target/Dockerfile"), &[]))?;
+        self.put("Dockerfile", &self.fill(include_str!("platform/Dockerfile"), &[]))?;
         // The directory also holds private keys.
         self.put(".dockerignore", &format!("*\n!{}\n", self.program_name()))?;
         let mut hasher = DefaultHasher::new();

@@ -7,7 +7,7 @@ use crate::exit::{Exit, Result, usage};
 use crate::operating::member::members;
 use crate::operating::platform::CLIENT_HEADING;
 use anabranch::client::ConnectError;
-use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
+use anabranch::core::node::{NodeIndex, Protocol, fate_of};
 use anabranch::deploy::Deployment;
 use anabranch::members::Survey;
 use anabranch::replace::{BRIEF_START, durable_members, has_disk, has_state, replace, replaced_together};

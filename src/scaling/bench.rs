@@ -202,7 +202,7 @@ fn deployments(
     let mut found: Vec<Option<Deployment>> = measured.iter().map(|_| None).collect();
     for path in &args.deployment {
         let (protocol, deployment) = load_deployment(path, protocols)?;
-        let Some(at) = measured.iter().position(|p| p.name() == protocol.name) else {
+        let Some(at) = measured.iter().position(|p| p.name == protocol.name) else {
             let message = format!(
                 "{}: this file deploys `{}`, which is not one of the protocols to measure",
                 path.display(),
@@ -250,8 +250,8 @@ fn partitions(texts: &[String], protocols: &[&'static dyn Protocol]) -> Result<V
         })?;
         if let Some(role) = &role {
             let partitioned = |p: &&'static dyn Protocol| {
-                let at = p.roles().iter().position(|r| r == role);
-                at.is_some_and(|at| p.role_infos()[at].partitioned)
+                let at = p.roles.iter().position(|r| r == role);
+                at.is_some_and(|at| p.role_infos[at].partitioned)
             };
             if !protocols.iter().any(partitioned) {
                 return Err(usage(format!("no protocol has a partitioned role `{role}`")));
@@ -283,10 +283,10 @@ fn default_deployment(
     let permitted = rules.permitted_instances(instances, |role| requested[role.index()]);
     let sizes: Vec<u32> = (0..requested.len()).map(|role| permitted[protocol.roles[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
-    for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
+    for (role, _) in deployment.roles.iter_mut().zip(infos).filter(|(_, info)| info.partitioned) {
         // All roles of a sharded protocol have the same number of partitions.
         for (name, n) in
-            partitions.iter().map(|(name, n)| (name.clone().filter(|_| !protocol.is_sharded()), n))
+            partitions.iter().map(|(name, n)| (name.clone().filter(|_| !protocol.is_sharded), n))
         {
             if name.as_ref().is_none_or(|name| *name == role.name) {
                 role.partitions = *n;

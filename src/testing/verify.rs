@@ -73,7 +73,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         let text = "`--ask` is for `--exhaustive` and `--against`\n  help: in simulation, give argument values with `--arg`";
         return Err(usage(text));
     }
-    if args.speculative && protocol.is_sharded() {
+    if args.speculative && protocol.is_sharded {
         return Err(usage(
             "a sharded protocol cannot use speculative durability\n  help: leave out `--speculative`",
         ));

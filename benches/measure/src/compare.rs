@@ -9,7 +9,7 @@ use std::fmt::Write;
 
 /// The figures of one target at one number of clients: medians over the rounds.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Side {
+pub struct Side {
     /// The target.
     pub target: String,
     /// Closed-loop clients.
@@ -36,7 +36,7 @@ pub(crate) struct Side {
 
 /// One role's CPU time and batch size.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct RoleFigures {
+pub struct RoleFigures {
     /// The role.
     pub role: String,
     /// How many nodes it has.

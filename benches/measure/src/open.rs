@@ -122,7 +122,7 @@ where
 
 /// Why a [`curve`] was not measured or drawn.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CurveError {
+pub enum CurveError {
     /// A rate is not a positive integer.
     #[error(transparent)]
     Rate(#[from] ParseIntError),

@@ -280,7 +280,7 @@ pub fn to_svg(charts: &[Chart]) -> String {
 
 /// A bar of a chart.
 #[derive(Clone, Debug)]
-pub(crate) struct Bar {
+pub struct Bar {
     /// Its label.
     pub name: String,
     /// Its length.

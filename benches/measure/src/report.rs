@@ -42,7 +42,7 @@ pub struct Measurement {
 /// Percentiles in microseconds.
 #[derive(Clone, Copy, Default, Debug, Serialize)]
 #[allow(missing_docs, reason = "the names say it")]
-pub(crate) struct Latency {
+pub struct Latency {
     pub mean: f64,
     pub p50: f64,
     pub p99: f64,
@@ -52,7 +52,7 @@ pub(crate) struct Latency {
 
 /// One node's figures, per operation unless stated otherwise.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct NodeFigures {
+pub struct NodeFigures {
     /// The node.
     pub name: String,
     /// Its process.

@@ -14,7 +14,7 @@ mod profile;
 pub use availability::{Availability, Fatal, Outages};
 pub use job::{Compared, Experiment, Job, Verdict, WorkerMessage};
 pub use profile::{Column,  Profiled};
-pub(crate) use profile::NodeProfile;
+pub use profile::NodeProfile;
 
 use anabranch::core::node::Protocol;
 use error::JobError;

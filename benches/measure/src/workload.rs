@@ -52,7 +52,7 @@ pub struct Share {
 
 /// Why a workload cannot be built.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WorkloadError {
+pub enum WorkloadError {
     /// The protocol takes no requests.
     #[error("the protocol takes no requests")]
     NoRequests,
@@ -86,7 +86,7 @@ pub(crate) enum WorkloadError {
 
 /// Why the values of an argument do not fit its type.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ArgumentError {
+pub enum ArgumentError {
     /// A constant cannot be parsed.
     #[error("{0}: {1}")]
     Constant(String, #[source] TextError),
@@ -97,7 +97,7 @@ pub(crate) enum ArgumentError {
 
 /// One prepared request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Prepared {
+pub struct Prepared {
     /// Its tag.
     pub tag: u16,
     /// Encoded arguments.

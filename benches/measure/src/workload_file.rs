@@ -40,7 +40,7 @@ pub const DURABILITIES: [&str; 3] = ["off", "speculative", "group-commit"];
 /// An error in a workload file, with its place.
 #[derive(Debug, thiserror::Error)]
 #[error("{line}:{column}: {message}")]
-pub(crate) struct WorkloadFileError {
+pub struct WorkloadFileError {
     line: usize,
     column: usize,
     message: String,

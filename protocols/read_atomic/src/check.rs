@@ -20,7 +20,7 @@ pub struct ReadVersion {
 
 /// A fractured read: a transaction saw only some of another transaction's writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fracture {
+pub struct Fracture {
     /// The read that saw a write of the other transaction.
     pub seen: ReadVersion,
     /// The read that returned an older version than the other transaction wrote.

@@ -92,7 +92,7 @@ impl fmt::Display for Id {
 /// Text that is not a transaction ID.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no transaction: they have 32 hexadecimal digits")]
-pub(crate) struct ParseIdError(String);
+pub struct ParseIdError(String);
 
 impl FromStr for Id {
     type Err = ParseIdError;
@@ -115,7 +115,7 @@ pub struct Found {
 
 /// The collector's statistics for all shims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stats {
+pub struct Stats {
     /// Number of commits that shims have announced since the collector started.
     pub commits: u64,
     /// Number of transactions in the storage.

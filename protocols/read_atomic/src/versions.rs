@@ -160,7 +160,7 @@ fn log_once(logged: &AtomicBool, why: String) -> io::Error {
 
 /// Counters of storage activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// Number of versions read since the start.
     pub reads: u64,
     /// Number of those reads that the cache served.

@@ -103,7 +103,7 @@ impl<R> Child<R> {
 }
 
 /// An event that [`Ctx::first`] can wait for: the end of a child run, or a signal.
-pub(crate) trait Awaited: Sync {
+pub trait Awaited: Sync {
     /// The name under which the child's result or the signal's value is delivered.
     fn mail(&self) -> &str;
 }

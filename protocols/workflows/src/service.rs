@@ -70,7 +70,7 @@ pub struct Refused(pub String);
 
 /// The result of [`Workflows::list`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listed {
+pub struct Listed {
     /// Each run's key, function, start time in milliseconds since 1970, and state. Results are empty here; use
     /// [`Workflows::show`] for them.
     pub runs: Vec<(String, String, u64, State)>,

@@ -2,7 +2,7 @@
 
 use crate::args::Target;
 use crate::operating::platform::{Instance, instances};
-use anabranch::core::node::{Protocol, fate_groups, votes};
+use anabranch::core::node::{Protocol, fate_groups};
 use anabranch::deploy::{Deployment, Durability, Installation, Resources};
 use anabranch::replace::{has_disk, replaced_together};
 use std::collections::{BTreeMap, BTreeSet};

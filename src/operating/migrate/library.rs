@@ -127,7 +127,7 @@ pub fn relations(
 ) -> Result<Option<Vec<Relation>>> {
     let released = RELEASED.iter().find(|released| {
         released.fingerprint == owner.fingerprint
-            && (released.successor)().fingerprint() == protocol.fingerprint
+            && (released.successor)().fingerprint == protocol.fingerprint
     });
     let Some(released) = released else { return Ok(None) };
     if protocol.name.starts_with("multi_paxos") {

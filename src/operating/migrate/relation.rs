@@ -201,7 +201,7 @@ pub fn check_session_command(command: Value) -> Result<Value> {
 fn reply_schemas(protocol: &dyn Protocol) -> Vec<Schema> {
     let mut schemas = Vec::new();
     for request in &protocol.requests {
-        let columns: Vec<Schema> = request.reply.into_iter().map(|(_, schema)| schema).collect();
+        let columns: Vec<Schema> = request.reply.clone().into_iter().map(|(_, schema)| schema).collect();
         schemas.extend(columns.iter().cloned());
         schemas.push(Schema::Tuple(columns));
     }

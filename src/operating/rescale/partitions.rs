@@ -54,7 +54,7 @@ fn edited(
     if !roles.iter().all(is_valid) {
         return Ok(None);
     }
-    if let Some(&(_, shards)) = roles.last().filter(|_| protocol.is_sharded()) {
+    if let Some(&(_, shards)) = roles.last().filter(|_| protocol.is_sharded) {
         roles = protocol.roles.iter().map(|role| (*role, shards)).collect();
     }
     let lacking = |deployment: &Deployment| {

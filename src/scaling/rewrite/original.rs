@@ -206,19 +206,19 @@ fn import_from_base(file: &Path, text: &str, base: &Protocol, items: &Items, der
     }
     let module = source::module_path(file, text, &base.name);
     for import in &mut derived.uses {
-        if let Some(rest) = import.0.to_string().strip_prefix("use super ::")
+        if let Some(rest) = import.stream().to_string().strip_prefix("use super ::")
             && let Some(path) = seen_from(&module, rest)
             && let Ok(absolute) = format!("use {path}").parse()
         {
-            import.0 = absolute;
+            *import = Tokens::new(absolute);
         }
     }
     let named = items.named_in_rust(base);
     for role in base.roles.iter().filter(|role| named.contains(&role.name)) {
         let whole = role.part_of.map_or(role, |whole| base.role(whole));
-        if !derived.uses.iter().any(|import| imported(&import.0).contains(&whole.name)) {
+        if !derived.uses.iter().any(|import| imported(&import.stream()).contains(&whole.name)) {
             let import = format!("use {module}::{}::{}", base.name, whole.name);
-            derived.uses.extend(import.parse().map(Tokens));
+            derived.uses.extend(import.parse().map(Tokens::new));
         }
     }
 }

@@ -221,7 +221,7 @@ pub(super) const FIRST_NODE: &str = "proposer.0";
 
 /// The names and paths of the nodes' data directories in the shard directory `group`.
 pub(super) fn nodes(group: &Path) -> impl Iterator<Item = (String, PathBuf)> {
-    let roles = [false, true].map(|scaled| anabranch_kv::protocol(scaled).roles()).concat();
+    let roles = [false, true].map(|scaled| anabranch_kv::protocol(scaled).roles).concat();
     subdirectories(group)
         .filter(move |(name, _)| name.split_once('.').is_some_and(|(role, _)| roles.contains(&role)))
 }

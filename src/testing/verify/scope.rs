@@ -33,7 +33,7 @@ pub(super) fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rule
             layout.roles[role].instances = layout.roles[usize::from(whole)].instances;
         }
         if info.partitioned {
-            let given = if protocol.is_sharded() {
+            let given = if protocol.is_sharded {
                 partitions.values().max()
             } else {
                 partitions.get(protocol.roles[role])

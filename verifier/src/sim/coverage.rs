@@ -42,7 +42,7 @@ impl UntriedKind {
 
 /// The coverage of one or several runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Coverage {
+pub struct Coverage {
     /// By receiver and sender: whether a message or request was delivered. All clients count as one sender, after the
     /// nodes.
     met: Vec<bool>,

@@ -64,7 +64,7 @@ pub(crate) fn begin(mode: Option<&str>) {
 
 /// Counts a firing. One thread runs all ticks, so the increment need not be atomic.
 #[inline]
-pub(crate) fn fired(rule: usize) {
+pub fn fired(rule: usize) {
     if let Some(firings) = FIRINGS.get(rule).filter(|_| is_slowed()) {
         firings.store(firings.load(Relaxed) + 1, Relaxed);
     }

@@ -45,7 +45,7 @@ impl Profiled {
 
 /// One node's work per operation of the whole deployment.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct NodeProfile {
+pub struct NodeProfile {
     /// Its role.
     pub role: String,
     /// Its instance.
