@@ -115,7 +115,7 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
     items.add_file(text);
     let root = if path.with_file_name("lib.rs").exists() { "lib" } else { "main" };
     let mut modules = [root.to_string()].into();
-    protocol.uses.iter().for_each(|import| anabranch_lang::expr::idents(&import.stream(), &mut modules));
+    protocol.uses.iter().for_each(|import| anabranch_lang::expr::idents(import.stream(), &mut modules));
     let files =
         modules.iter().map(|module| path.with_file_name(format!("{module}.rs"))).filter(|file| file != path);
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.add_file(&text));

@@ -16,7 +16,7 @@ fn estimate(
     instances: &'static [u32],
     argument: &str,
 ) -> impl Fn(&dyn Protocol, u32) -> (u32, [u64; 2], [u64; 2]) + use<> {
-    let (request, mut args) = (&original.requests()[0], Vec::new());
+    let (request, mut args) = (&original.requests[0], Vec::new());
     let value: Value = request.args[0].1.parse(argument, &[]).unwrap();
     request.args[0].1.encode(&value, &mut args).unwrap();
     let layout = (*Deployment::local(original, instances).layout()).clone();

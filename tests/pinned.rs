@@ -7,7 +7,7 @@ use std::process::Command;
 #[test]
 fn fingerprints() {
     let all = anabranch_cli::library::protocols();
-    let lines: String = all.iter().map(|p| format!("{:016x} {}\n", p.fingerprint(), p.name())).collect();
+    let lines: String = all.iter().map(|p| format!("{:016x} {}\n", p.fingerprint, p.name)).collect();
     insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
         insta::assert_snapshot!("fingerprints", lines);
     });

@@ -202,8 +202,8 @@ pub fn equip_like(
 pub(crate) fn check(protocol: &dyn Protocol) -> Vec<String> {
     let calls = &protocol.calls;
     match protocol.functions.as_deref() {
-        Some(functions) => functions.check(&calls),
-        None => Registry(Vec::new()).check(&calls),
+        Some(functions) => functions.check(calls),
+        None => Registry(Vec::new()).check(calls),
     }
 }
 

@@ -116,8 +116,9 @@ impl Control {
             _ => unreachable(error),
         })?;
         let of_role = protocol.tables.iter().filter(|t| t.role == position.role);
-        let tables = of_role
-            .map(|t| (t.name.to_string(), Schema::Tuple(t.columns.clone().into_iter().map(|c| c.1).collect())));
+        let tables = of_role.map(|t| {
+            (t.name.to_string(), Schema::Tuple(t.columns.clone().into_iter().map(|c| c.1).collect()))
+        });
         let mut control = Control { socket, input: Vec::new(), tables: tables.collect() };
         let hello = Hello {
             deployment: deployment.id(),

@@ -24,7 +24,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let index = nodes(&deployment, Some(&args.node))?[0];
     let position = deployment.layout().position(index).expect("an index of this layout");
     // Check that the node has durable state before telling the user to stop other nodes.
-    let group = fate_of(&protocol.role_infos, &deployment.layout(), index).into_iter();
+    let group = fate_of(protocol.role_infos, &deployment.layout(), index).into_iter();
     has_disk(protocol, &deployment, position).map_err(|error| {
         let mut positions = group.clone().filter_map(|node| deployment.layout().position(node));
         let durable_node = positions

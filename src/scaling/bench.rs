@@ -285,8 +285,7 @@ fn default_deployment(
     let mut deployment = Deployment::local(protocol, &sizes);
     for (role, _) in deployment.roles.iter_mut().zip(infos).filter(|(_, info)| info.partitioned) {
         // All roles of a sharded protocol have the same number of partitions.
-        for (name, n) in
-            partitions.iter().map(|(name, n)| (name.clone().filter(|_| !protocol.is_sharded), n))
+        for (name, n) in partitions.iter().map(|(name, n)| (name.clone().filter(|_| !protocol.is_sharded), n))
         {
             if name.as_ref().is_none_or(|name| *name == role.name) {
                 role.partitions = *n;

@@ -177,7 +177,7 @@ impl<'a> Cluster<'a> {
         let load = if self.case.is_replicated { kv::load } else { commits::load };
         let clients = spawn(move || load(protocol, &deployment, &shared, seed));
         self.wait_served("it does not serve");
-        let groups = fate_groups(&protocol.role_infos, &self.deployment.layout());
+        let groups = fate_groups(protocol.role_infos, &self.deployment.layout());
         let (mut rng, mut recoveries) = (Rng::part(seed, 1000), Vec::new());
         for turn in 0..faults {
             let fault = option("--fault").unwrap_or(FAULTS[turn % FAULTS.len()].into());

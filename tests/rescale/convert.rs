@@ -80,7 +80,7 @@ impl Site {
     }
 
     fn attempt(&self, old: &str, new: &str, flags: &[&str]) -> Result<String, String> {
-        let mut command = Command::new(program(self.dir.path(), self.load(new).0.name()));
+        let mut command = Command::new(program(self.dir.path(), self.load(new).0.name));
         command
             .current_dir(&self.dir)
             .args(["rescale", &format!("{old}.toml"), "--to", &format!("{new}.toml")])
@@ -354,7 +354,7 @@ fn nodes_on_log_storage_are_rescaled() {
     let role = |name: &&str| format!("roles.{name}.instances = 1\n");
     fs::write(
         site.path("log.toml"),
-        format!("protocol = 'log'\n{}", String::from_iter(log.roles().iter().map(role))),
+        format!("protocol = 'log'\n{}", String::from_iter(log.roles.iter().map(role))),
     )
     .unwrap();
     let service =

@@ -3,6 +3,7 @@
 use crate::durability::chain;
 use crate::setup::{Pair, Scaled};
 use anabranch::core::node::Protocol;
+use anabranch_protocols::two_pc;
 use std::sync::Arc;
 
 /// The numbers of partitions in the published evaluation.
@@ -101,8 +102,8 @@ pub fn complete() -> [Pair; 2] {
     [
         Pair {
             name: "two_pc",
-            original: anabranch_protocols::two_pc::two_pc::protocol(),
-            scaled: scaled!(anabranch_protocols::two_pc, "protocols/two_pc", two_pc_scaled),
+            original: two_pc::two_pc::protocol(),
+            scaled: scaled!(two_pc, "protocols/two_pc", two_pc_scaled),
             workload: include_str!("../../../protocols/two_pc/workload.toml"),
         },
         Pair {

@@ -13,8 +13,8 @@ mod profile;
 
 pub use availability::{Availability, Fatal, Outages};
 pub use job::{Compared, Experiment, Job, Verdict, WorkerMessage};
-pub use profile::{Column,  Profiled};
 pub use profile::NodeProfile;
+pub use profile::{Column, Profiled};
 
 use anabranch::core::node::Protocol;
 use error::JobError;

@@ -61,9 +61,8 @@ fn output(line: &str) -> Result<String, Failed> {
 /// The compiled nodes are not optimised, so this explores only a small part of the default budget.
 fn scaled_protocols_match_their_originals() -> Result<(), Failed> {
     for [original, scaled] in pairs() {
-        let text =
-            output(&format!("verify {} --against {} --max-states 40000", scaled.name(), original.name()))?;
-        assert!(text.starts_with("matched"), "{}: {text}", scaled.name());
+        let text = output(&format!("verify {} --against {} --max-states 40000", scaled.name, original.name))?;
+        assert!(text.starts_with("matched"), "{}: {text}", scaled.name);
     }
     Ok(())
 }

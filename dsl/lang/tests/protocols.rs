@@ -31,7 +31,9 @@ const IN_FULL: [&str; 4] = ["raft", "two_pc", "two_pc_scaled", "voting"];
 #[test]
 fn shipped_protocols_are_clean_and_their_plans_unchanged() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut all = Vec::from_iter(["protocols", "benches/paper/src/micro", "examples"].iter().flat_map(|d| protocols(&root.join(d))));
+    let mut all = Vec::from_iter(
+        ["protocols", "benches/paper/src/micro", "examples"].iter().flat_map(|d| protocols(&root.join(d))),
+    );
     all.sort_by(|a, b| a.name.cmp(&b.name));
     let hash = |text: &str| crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(text.as_bytes());
     let mut hashes = String::from("rules    plan\n");

@@ -122,8 +122,7 @@ fn a_read_from_an_empty_disk_is_noticed() {
     assert_eq!(violation.property, "linearizable", "{violation}");
     // A saved counterexample must be rejected if it names a message that the protocol does not have.
     let text = Counterexample::new(&tester(rules::craq::protocol()).unwrap(), &plan, &violation).text();
-    let names =
-        rules::craq::protocol().messages.iter().map(|message| format!("{:?}", message.name));
+    let names = rules::craq::protocol().messages.iter().map(|message| format!("{:?}", message.name));
     let text = names.fold(text, |text, name| text.replace(&name, "\"other\""));
     let renamed = rerun(rules::craq::protocol(), &[], &text).map(drop);
     assert!(renamed.unwrap_err().to_string().contains("has no message `other`"));

@@ -184,7 +184,9 @@ fn sharded_logs_are_right_under_all_faults() {
 #[test]
 fn both_protocols_have_the_same_requests() {
     let requests = |protocol: &dyn Protocol| {
-        Vec::from_iter(protocol.requests.iter().map(|it| (it.name, it.tag, it.args, it.reply)))
+        Vec::from_iter(
+            protocol.requests.iter().map(|it| (it.name, it.tag, it.args.clone(), it.reply.clone())),
+        )
     };
     assert_eq!(
         requests(anabranch_log::log::protocol()),

@@ -54,12 +54,12 @@ mod tx;
 mod workers;
 
 pub use anabranch_http::{Access, Endpoint, EndpointError, TlsError, Token, TokenError};
-pub use ctx::{ Cancelled, Child, Ctx, Signal, Table, TimedOut};
 pub use ctx::Awaited;
+pub use ctx::{Cancelled, Child, Ctx, Signal, Table, TimedOut};
 pub use failure::final_error;
 pub use remote::{Apps, describe_step};
 pub use replay::{Definition, Workflow, protocol, with_rules};
-pub use service::{ Refused, Workflows};
 pub use service::Listed;
+pub use service::{Refused, Workflows};
 pub use step::NoResult;
 pub use tx::Tx;

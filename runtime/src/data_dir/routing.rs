@@ -120,8 +120,7 @@ impl Source {
             l.role == role && l.key > 0 && matches!(routing(l), Some(TableRouting::Undeclared))
         };
         let decides = if protocol.is_sharded { !logged.is_empty() } else { logged.iter().any(is_unrouted) };
-        for request in protocol.requests.iter().filter(|request| decides && request.role == role)
-        {
+        for request in protocol.requests.iter().filter(|request| decides && request.role == role) {
             let Some(route) = request.route.filter(|_| !protocol.per_shard_requests.contains(&request.tag))
             else {
                 continue;

@@ -44,8 +44,7 @@ impl Target<'_> {
     }
 
     fn relation(&self, name: &str) -> LoggedInfo {
-        let found =
-            self.protocol.logged.iter().find(|l| l.role == self.position.role && l.name == name);
+        let found = self.protocol.logged.iter().find(|l| l.role == self.position.role && l.name == name);
         found.expect("the plan names relations of the new program").clone()
     }
 

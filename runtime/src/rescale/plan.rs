@@ -101,7 +101,7 @@ impl Planner<'_> {
         };
         let mut used = BTreeSet::new();
         for relation in &self.protocol.logged {
-            self.fill(&roles, &relation, &mut plan, &mut used)?;
+            self.fill(&roles, relation, &mut plan, &mut used)?;
         }
         self.check_unused(&roles, &used, &mut plan)?;
         let layout = self.deployment.layout();

@@ -298,7 +298,7 @@ impl World {
         for end in &out.calls.ends {
             let row = &out.calls.bytes[start..*end as usize];
             start = *end as usize;
-            let (call, key, args) = CallInfo::of(&infos, row).map_err(|e| e.to_string())?;
+            let (call, key, args) = CallInfo::of(infos, row).map_err(|e| e.to_string())?;
             let values =
                 columns(&call.args, &mut Reader::new(args)).map_err(|e| format!("{}: {e}", call.name))?;
             made.push((call, values, key.to_vec(), args.to_vec()));

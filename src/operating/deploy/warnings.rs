@@ -42,8 +42,7 @@ pub(super) fn of(
 
 /// A warning if the protocol has durable state, which the deployment does not store.
 pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
-    let first =
-        protocol.logged.iter().next().filter(|_| deployment.durability == Durability::Off)?;
+    let first = protocol.logged.first().filter(|_| deployment.durability == Durability::Off)?;
     Some(format!(
         "`durability` is off, so `{}` and all other durable state is lost when a node exits\n  \
          help: remove `durability = \"off\"` from the deployment file",
@@ -53,7 +52,7 @@ pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deploymen
 
 fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[Instance]) -> Option<String> {
     let (layout, first) = (deployment.layout(), &role[0]);
-    let group = fate_groups(&protocol.role_infos, &layout)
+    let group = fate_groups(protocol.role_infos, &layout)
         .into_iter()
         .find(|group| first.nodes.contains(&group[0]))?;
     let is_durable = group

@@ -216,7 +216,7 @@ fn import_from_base(file: &Path, text: &str, base: &Protocol, items: &Items, der
     let named = items.named_in_rust(base);
     for role in base.roles.iter().filter(|role| named.contains(&role.name)) {
         let whole = role.part_of.map_or(role, |whole| base.role(whole));
-        if !derived.uses.iter().any(|import| imported(&import.stream()).contains(&whole.name)) {
+        if !derived.uses.iter().any(|import| imported(import.stream()).contains(&whole.name)) {
             let import = format!("use {module}::{}::{}", base.name, whole.name);
             derived.uses.extend(import.parse().map(Tokens::new));
         }

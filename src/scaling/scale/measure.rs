@@ -152,7 +152,11 @@ impl Bench<'_> {
             size.partitions = Some(self.sizes.partitions.get(&role.name).copied().unwrap_or(1));
         }
         self.local(
-            &Derivation { original: base.name.clone(), steps: Vec::new(), protocol: self.original.as_deployed() },
+            &Derivation {
+                original: base.name.clone(),
+                steps: Vec::new(),
+                protocol: self.original.as_deployed(),
+            },
             &plan,
         )
     }

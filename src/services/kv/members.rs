@@ -41,7 +41,7 @@ impl<'a> Members<'a> {
             let has_moved =
                 |node: &NodeIndex| known.address(node.0).is_some_and(|at| at != before[node.0 as usize]);
             for node in (0..layout.nodes()).map(NodeIndex) {
-                let together = fate_of(&infos, &layout, node);
+                let together = fate_of(infos, &layout, node);
                 let place = self.supervised.iter().position(|supervised| *supervised == (number, node));
                 match (place, known.is_absent(node.0)) {
                     _ if together[0] != node => {}

@@ -62,8 +62,7 @@ impl Case {
             at: *at,
             args: vec![command.to_value()],
         };
-        let limits =
-            protocol.timers.iter().map(|timer| (timer.name, 0)).chain(self.firings.to_vec());
+        let limits = protocol.timers.iter().map(|timer| (timer.name, 0)).chain(self.firings.to_vec());
         let scope = Scope {
             clients: self.clients.iter().map(|asks| asks.iter().map(call).collect()).collect(),
             limits: limits.map(|(name, n)| (name.to_string(), n)).collect(),

@@ -22,8 +22,7 @@ impl Settings {
         let places = (0..system.protocol.rules.len() as u32)
             .map_while(|rule| descriptor.rule_places.get(rule as usize).copied());
         system.places = places.map(String::from).collect();
-        let tables =
-            descriptor.tables.iter().map(|table| (table.role, table.name, table.columns.clone()));
+        let tables = descriptor.tables.iter().map(|table| (table.role, table.name, table.columns.clone()));
         let messages = descriptor
             .messages
             .clone()

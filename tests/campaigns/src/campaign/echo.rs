@@ -44,7 +44,7 @@ pub fn program(
     let parsed = anabranch_lang::parse_str(descriptor.text);
     let protocol = parsed.protocol.ok_or_else(|| anyhow::anyhow!("{:?}", parsed.diagnostics))?;
     let params = descriptor.params.iter();
-    let defaults = params.filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
+    let defaults = params.filter_map(|p| Some((p.name.to_string(), p.default.clone()?))).collect();
     let setup = Setup {
         ids: Ids::Hashed,
         ..Setup::first(Arc::new(layout), NodePosition { role, instance: 0, partition: 0 })
@@ -80,10 +80,10 @@ impl Echo {
         let shapes = |columns: Vec<(&str, Schema)>| columns.into_iter().map(|c| c.1).collect::<Vec<_>>();
         let mut inputs = Vec::new();
         for m in descriptor.messages.iter().filter(|m| m.role == role) {
-            inputs.push((m.name.to_string(), false, shapes(m.columns)));
+            inputs.push((m.name.to_string(), false, shapes(m.columns.clone())));
         }
         for r in descriptor.requests.iter().filter(|r| r.role == role) {
-            inputs.push((r.name.to_string(), true, shapes(r.args)));
+            inputs.push((r.name.to_string(), true, shapes(r.args.clone())));
         }
         let instances = program.setup.layout.roles.iter().map(|r| r.instances).collect();
         Echo { rng, left: steps, now_ms: 1000, number: 0, inputs, instances, seen: VecDeque::new() }
