@@ -22,9 +22,9 @@
 anabranch::protocol! {
     /// Replicated logs by name.
     protocol log_sharded;
-    use crate::steps::{AppendRequest, Entry, Stands, admit, truncate_response, first_missing, appended_by,
-            incarnation_of, quorum_size, recovery_quorum_size, kth_largest, value_to_propose};
-    use crate::steps::{truncate_votes, refusal};
+    use crate::steps::{AppendRequest, Entry, Stands, admit, appended_by, first_missing, incarnation_of};
+    use crate::steps::{kth_largest, quorum_size, recovery_quorum_size, refusal, truncate_response};
+    use crate::steps::{truncate_votes, value_to_propose};
 
     sharded;
     role leader;
@@ -43,15 +43,16 @@ anabranch::protocol! {
 
     require page > 0;
 
-    /// No offset: the leader was replaced before it knew. The entry may be there, or not.
+    /// Appends one entry in a writer's epoch, at the offset `at` if one is given. Returns `None` if the outcome is
+    /// unknown because the leader was replaced. A refusal has the log's current epoch and end.
     request append(log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>)
         -> (offset: Option<u64>) else Stands at leader routed by log;
-    /// The entries of `active_leader..next`. Holes and what was trimmed have none.
+    /// Returns the entries at the offsets `first..next`, except holes and trimmed entries.
     request read(log: String, from: u64, wait: bool)
         -> (first: u64, next: u64, entries: Vec<(u64, Entry)>) at store routed by log, resend;
-    /// Drops what is below an offset, and says from where on the log is kept.
+    /// Trims the entries below an offset, and returns the log's first remaining offset.
     request trim(log: String, below: u64) -> (first: u64) at store routed by log, resend;
-    /// How far this store knows the log to be decided, and how far it has voted.
+    /// Returns this store's commit index, and the offset after its highest vote.
     request end(log: String) -> (decided: u64, voted: u64) at store routed by log, resend;
     message heartbeat(by: leader, beat: u64, round: u64) to leader;
     message ping(by: leader) to store;
@@ -549,15 +550,15 @@ anabranch::protocol! {
             let part = truncate_response(next, read_entries[req].unwrap_or_default());
     }
 
-    /// All that may be read is the same everywhere.
+    /// Stores agree on every entry below their commit indexes.
     never disagree(log, o) <= entry(log, o, _, v) at p, sure(log, n) at p, entry(log, o, _, w) at q,
         sure(log, m) at q, if o < n && o < m && v != w;
-    /// What was acknowledged is where the writer was told.
+    /// An acknowledged entry is at its acknowledged offset.
     never lost(log, o) <= acked(log, o, req, _) at _, entry(log, o, _, v) at p, sure(log, n) at p,
         if o < n && !appended_by(&v, req);
-    /// Once a later epoch has written, no earlier one does.
+    /// The epochs of acknowledged entries never decrease along a log.
     never fenced(log, a, b) <= acked(log, a, _, e) at _, acked(log, b, _, f) at _, if a < b && e > f;
-    /// One request, one entry.
+    /// No request is acknowledged at two offsets.
     never twice(log, a, b) <= acked(log, a, req, _) at _, acked(log, b, req, _) at _, if a < b;
     sometimes appended(log) <= acked(log, ..) at _;
 }

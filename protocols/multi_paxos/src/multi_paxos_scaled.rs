@@ -9,14 +9,13 @@
 //!    - event: only `propose` crosses the split
 //!    - key: every rule of the part concerns a single (b, slot)
 //!    - echo: the part receives only responses to its own messages: phase2b, polled, stale
-//!    - durable: `pre_vote_vacancies` is lost in a crash, so the parts share fate
+//!    - durable: `pre_vote_grants` is lost in a crash, so the parts share fate
 //!
 //! 2. partial with sealing: partition acceptor, phase2a by slot, poll by slot
 //!    - independent: the sequencer holds `phase1a`, `recheck_promise`, `probe`, `adopt`, `announce_leader`,
-//!    `pre_vote_request`, `rejoin_acceptor`,
-//!      `confirm_read_index`, `seen_heartbeat`, `abstains`, `promised`, `floor`, `lost`, `back`, `alarm`,
-//!      `recovery_timer`, `promise_request`, `promise_raised`, `recovering`, `rejoined`, `replaced`, and reads nothing
-//!      that is stored in partitions
+//!      `pre_vote_request`, `rejoin_acceptor`, `confirm_read_index`, `seen_heartbeat`, `abstains`, `promised`,
+//!      `floor`, `lost`, `back`, `alarm`, `recovery_timer`, `promise_request`, `promise_raised`, `recovering`,
+//!      `rejoined`, `replaced`, and reads nothing that is stored in partitions
 //!    - replicated: partitions read `promised`, `floor`, which only grows, and never change it
 //!    - outputs: on `promise_raised` each partition updates its own rows; only `forget` affects durable state
 //!    - fate: queued, frozen and copied state is volatile, so the sequencer and the partitions share fate
@@ -244,7 +243,7 @@ anabranch::protocol! {
         view complete_promise(b, a, low) <= promises(b, a, low, n), if old_vote_count[b, a].unwrap_or(0) == n;
         view promise_tally(b => count(a), max(low)) <= complete_promise(b, a, low);
         view promise_quorum(b, n) <= owns_top(b), promise_tally(b, n, _), if n >= b.3;
-        recheck_promise(b, n) @ a <~ new (promise_quorum(b, n), complete_promise(b, a, _));
+        recheck_promise(b, round) @ a <~ new (promise_quorum(b, round), complete_promise(b, a, _));
         held_promises(b, n, a) <= promise_held(b, n, a), owns_top(b);
         view held_count(b, n => count(a)) <= held_promises(b, n, a), if n > 0;
         view leading(b) <= promise_quorum(b, _), held_count(b, _, n), if n >= b.3;
@@ -364,13 +363,14 @@ anabranch::protocol! {
             live_reporters(_) <-;
         }
 
-        on change_timer(req), change_requests(req, a, r, c), serving(b), members(m), newest_members(n),
-            if m.0 == b.0 && n.0 <= m.0, let to = (m.0, next_members(&m.1, &a, c), next_members(&m.2, &r, c)),
+        on change_timer(req), change_requests(req, a, r, c), serving(b), members(m), newest_members(newest),
+            if m.0 == b.0 && newest.0 <= m.0,
+            let to = (m.0, next_members(&m.1, &a, c), next_members(&m.2, &r, c)),
             let too_few = to.1.len() < m.1.len().min(fewest as usize)
             || to.2.len() < m.2.len().min(fewest as usize) {
-            to_propose(req, Err(Some(to))) <= live_acceptors(b, all), live_replicas(rs),
+            to_propose(req, Err(Some(to))) <= live_acceptors(b, acceptors_up), live_replicas(replicas_up),
                 if to != m && !too_few,
-                if stays_available(&m.1, &to.1, &all) && stays_available(&m.2, &to.2, &rs);
+                if stays_available(&m.1, &to.1, &acceptors_up) && stays_available(&m.2, &to.2, &replicas_up);
             held_promises(b, 0, _) <-;
             probe(b, low) @ x <~ known_floor(low), for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
@@ -556,13 +556,13 @@ anabranch::protocol! {
         durable var latest(members: Max<Members>);
         event executed_change(of: u64 => to: Members);
         durable table lost(life: Id);
-        timer recovery_timer(loss_id: Id) every 100ms..1s while lost(loss_id);
+        timer recovery_timer(life: Id) every 100ms..1s while lost(life);
         view alarm(why: String);
         table peer_progress(by: replica, upto: Max<u64>);
         event overloaded(max(n)) <= overload_check(), old log_over_double(bytes), previous_log_bytes(before),
             if bytes > before, peer_progress(_, n);
-        log(slot, _) <- overloaded(done), kv.next(n), log(slot, _),
-            if slot >= n + at_once.max(1) && slot < done;
+        log(slot, _) <- overloaded(peer_upto), kv.next(n), log(slot, _),
+            if slot >= n + at_once.max(1) && slot < peer_upto;
         latest(m) <= progress_timer(), old members(m);
         view members(if !m.1.is_empty() { m } else { (0,
                 (0..acceptors.min(acceptor.len())).map(|i| acceptor.at(i)).collect(),
@@ -574,7 +574,7 @@ anabranch::protocol! {
         event report_progress(n) <= progress_timer(), kv.next(n), !lost(_);
         replica_progress(me, n) @ r <~ report_progress(n), replica(r), if r != me;
         progress_report(me, n, m) @ p <~ report_progress(n), members(m), proposer(p);
-        lost(loss_id) <- recovered(loss_id);
+        lost(life) <- recovered(life);
         lost(unique()) <= replaced();
         disk_lost(loss_id) @ p <~ recovery_timer(loss_id), proposer(p);
         event recovered(loss_id) <= rejoin_replica(loss_id, high), kv.next(n), if n >= high;
@@ -656,9 +656,9 @@ anabranch::protocol! {
         timer receive_timeout(received: u64) after 5s while receiving_snapshot(received);
         incoming_snapshot(SnapshotId::default(), 0) <+ receive_timeout(_), !next_chunk(_);
         event usable_chunk(of, at, bytes, m) <= snapshot_chunk(of, at, bytes, m),
-            old incoming_snapshot(now, received), kv.next(next),
-            if of.1 > next && (at == 0 || now == of && at == received),
-            if !bytes.is_empty() || received == now.2 || now.1 <= next;
+            old incoming_snapshot(current, received), kv.next(next),
+            if of.1 > next && (at == 0 || current == of && at == received),
+            if !bytes.is_empty() || received == current.2 || current.1 <= next;
 
         table early_chunks(of: SnapshotId, at: u64 => piece: (Bytes, Members));
         early_chunks(of, at, max((bytes, m))) <+ snapshot_chunk(of, at, bytes, m),
@@ -780,7 +780,7 @@ anabranch::protocol! {
         view alarm(why: String);
         timer recovery_timer(loss_id: Id) every 100ms..1s while recovering(loss_id);
         event decide(number: u64);
-        event complete(number: u64);
+        event complete_2(number: u64);
         event phase1a_now(ballot: Ballot);
         event promise_request(b) <= phase1a_now(b);
 
@@ -797,7 +797,7 @@ anabranch::protocol! {
         view vote_count_total(step_number: u64, b: Ballot => count: u64);
         table vote_count_parts(step_number: u64, part_of: u64, b: Ballot, count: u64);
         table due_1(step_number: u64, kept_0: Ballot, kept_1: u64);
-        phase1b(b, me, low, vote_count_total[step_number, b].unwrap_or(0)) @ b.2 <~ complete(step_number),
+        phase1b(b, me, low, vote_count_total[step_number, b].unwrap_or(0)) @ b.2 <~ complete_2(step_number),
             due_1(step_number, b, low);
         promise_held(b, n, me) @ b.2 <~ recheck_promise(b, n), promised(b);
         on probe_now(b, low) {
@@ -818,7 +818,7 @@ anabranch::protocol! {
         floor(low) <= adopt_now(_, low);
         vote_count_total(step_number, b, sum(count_2)) <= vote_count_parts(step_number, _, b, count_2);
         due_1(step_number, b, low) <= decide(step_number), promise_raised(b), floor(low);
-        due_1(step_number, ..) <- complete(step_number);
+        due_1(step_number, ..) <- complete_2(step_number);
 
         var arbiter_step(number: u64) = 0;
         table arbiter_asked(number: u64);
@@ -832,7 +832,7 @@ anabranch::protocol! {
         }
 
         arbiter_asked(0) <= start(_);
-        arbiter_asked(n) <- complete(n);
+        arbiter_asked(n) <- complete_2(n);
 
         table arbiter_cold(number: u64, part: u64);
         arbiter_cold(n, i) <= arbiter_frozen(n, i), arbiter_asked(n);
@@ -865,8 +865,8 @@ anabranch::protocol! {
         arbiter_full(n, i) <= arbiter_reported(n, i, k), if vote_count_here[n, i].unwrap_or(0) == k;
         view arbiter_applying_voters(n_2 => count(m)) <= arbiter_full(n_2, m);
         view arbiter_all_full(n_2) <= arbiter_applying_voters(n_2, n), if n >= acceptor.partitions();
-        complete(n) <= new arbiter_all_full(n);
-        arbiter_reported(n, ..) <- complete(n);
+        complete_2(n) <= new arbiter_all_full(n);
+        arbiter_reported(n, ..) <- complete_2(n);
         promised_out(n, ballot) <= decide(n), new promised(ballot);
         promised_out(0, ballot) <= start(_), promised(ballot);
         promised_sent(n, count()) <= promised_out(n, ballot);
@@ -907,7 +907,7 @@ anabranch::protocol! {
         promise_raised_seen_sent(n, count()) <= promise_raised_seen_out(n, b);
         promise_raised_seen_step_rows(n, b) @ me <~ promise_raised_seen_out(n, b);
         vote_count_parts(n, i, b, count) <= vote_count_part_rows(n, i, b, count);
-        vote_count_parts(n, ..) <- complete(n);
+        vote_count_parts(n, ..) <- complete_2(n);
         vote_count_here(n, i, count()) <= vote_count_parts(n, i, b, count);
     }
 

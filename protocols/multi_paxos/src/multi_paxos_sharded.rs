@@ -209,7 +209,7 @@ anabranch::protocol! {
         view complete_promise(b, a, low) <= promises(b, a, low, n), if old_vote_count[b, a].unwrap_or(0) == n;
         view promise_tally(b => count(a), max(low)) <= complete_promise(b, a, low);
         view promise_quorum(b, n) <= owns_top(b), promise_tally(b, n, _), if n >= b.3;
-        recheck_promise(b, n) @ a <~ new (promise_quorum(b, n), complete_promise(b, a, _));
+        recheck_promise(b, round) @ a <~ new (promise_quorum(b, round), complete_promise(b, a, _));
         held_promises(b, n, a) <= promise_held(b, n, a), owns_top(b);
         view held_count(b, n => count(a)) <= held_promises(b, n, a), if n > 0;
         view leading(b) <= promise_quorum(b, _), held_count(b, _, n), if n >= b.3;
@@ -329,13 +329,14 @@ anabranch::protocol! {
             live_reporters(_) <-;
         }
 
-        on change_timer(req), change_requests(req, a, r, c), serving(b), members(m), newest_members(n),
-            if m.0 == b.0 && n.0 <= m.0, let to = (m.0, next_members(&m.1, &a, c), next_members(&m.2, &r, c)),
+        on change_timer(req), change_requests(req, a, r, c), serving(b), members(m), newest_members(newest),
+            if m.0 == b.0 && newest.0 <= m.0,
+            let to = (m.0, next_members(&m.1, &a, c), next_members(&m.2, &r, c)),
             let too_few = to.1.len() < m.1.len().min(fewest as usize)
             || to.2.len() < m.2.len().min(fewest as usize) {
-            to_propose(req, Err(Some(to))) <= live_acceptors(b, all), live_replicas(rs),
+            to_propose(req, Err(Some(to))) <= live_acceptors(b, acceptors_up), live_replicas(replicas_up),
                 if to != m && !too_few,
-                if stays_available(&m.1, &to.1, &all) && stays_available(&m.2, &to.2, &rs);
+                if stays_available(&m.1, &to.1, &acceptors_up) && stays_available(&m.2, &to.2, &replicas_up);
             held_promises(b, 0, _) <-;
             probe(b, low) @ x <~ known_floor(low), for x in to.1, if to != m;
             reply membership(req, m.1, m.2) <~ if to == m;
@@ -523,13 +524,13 @@ anabranch::protocol! {
         durable var latest(members: Max<Members>);
         event executed_change(of: u64 => to: Members);
         durable table lost(life: Id) routed to all;
-        timer recovery_timer(loss_id: Id) every 100ms..1s while lost(loss_id);
+        timer recovery_timer(life: Id) every 100ms..1s while lost(life);
         view alarm(why: String);
         table peer_progress(by: replica, upto: Max<u64>);
         event overloaded(max(n)) <= overload_check(), old log_over_double(bytes), previous_log_bytes(before),
             if bytes > before, peer_progress(_, n);
-        log(slot, _) <- overloaded(done), kv.next(n), log(slot, _),
-            if slot >= n + at_once.max(1) && slot < done;
+        log(slot, _) <- overloaded(peer_upto), kv.next(n), log(slot, _),
+            if slot >= n + at_once.max(1) && slot < peer_upto;
         latest(m) <= progress_timer(), old members(m);
         view members(if !m.1.is_empty() { m } else { (0,
                 (0..acceptors.min(acceptor.len())).map(|i| acceptor.at(i)).collect(),
@@ -541,7 +542,7 @@ anabranch::protocol! {
         event report_progress(n) <= progress_timer(), kv.next(n), !lost(_);
         replica_progress(me, n) @ r <~ report_progress(n), replica(r), if r != me;
         progress_report(me, n, m) @ p <~ report_progress(n), members(m), proposer(p);
-        lost(loss_id) <- recovered(loss_id);
+        lost(life) <- recovered(life);
         lost(unique()) <= replaced();
         disk_lost(loss_id) @ p <~ recovery_timer(loss_id), proposer(p);
         event recovered(loss_id) <= rejoin_replica(loss_id, high), kv.next(n), if n >= high;
@@ -623,9 +624,9 @@ anabranch::protocol! {
         timer receive_timeout(received: u64) after 5s while receiving_snapshot(received);
         incoming_snapshot(SnapshotId::default(), 0) <+ receive_timeout(_), !next_chunk(_);
         event usable_chunk(of, at, bytes, m) <= snapshot_chunk(of, at, bytes, m),
-            old incoming_snapshot(now, received), kv.next(next),
-            if of.1 > next && (at == 0 || now == of && at == received),
-            if !bytes.is_empty() || received == now.2 || now.1 <= next;
+            old incoming_snapshot(current, received), kv.next(next),
+            if of.1 > next && (at == 0 || current == of && at == received),
+            if !bytes.is_empty() || received == current.2 || current.1 <= next;
 
         table early_chunks(of: SnapshotId, at: u64 => piece: (Bytes, Members));
         early_chunks(of, at, max((bytes, m))) <+ snapshot_chunk(of, at, bytes, m),

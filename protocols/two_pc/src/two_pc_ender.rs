@@ -51,14 +51,14 @@
 //!    - ordered: streams keep their order for every key
 //!    - fate: `active` is lost in a crash, so the partitions of an instance share fate
 //!
-//! 6. cohash: partition ender, ack by txn, decided_to_ender by txn, settled_to_ender by txn
+//! 6. cohash: partition ender, ack by txn, decided_to_ender by txn, inquiry_to_ender by txn
 //!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
 //!      ends, start, place, clock, draws, pure, answers)
 //!    - agree: all joined atoms of a rule are routed to the same partition
 //!    - head: local heads are routed like their bodies
 //!    - group: the grouping columns of each aggregate determine the key
 //!    - needs: senders route by columns that they send: `ack` by txn, `decided_to_ender` by txn,
-//!      `settled_to_ender` by txn
+//!      `inquiry_to_ender` by txn
 //!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!    - fate: the role already shares fate, so its partitions do too
@@ -87,7 +87,8 @@
 //!
 //! Assumptions (not checked from the rules):
 //!
-//! - nothing depends on how soon `vote_timeout` fires: the parts learn of its start or its end at different times
+//! - nothing depends on how soon `vote_timeout` fires: the parts learn of its start or its end at different
+//!   times
 //! - each partition delivers its own `applied` events to its local application, unordered relative to other
 //!   partitions
 //! - the upstream part need not be monotone, because its units are processed in order and its outputs wait for

@@ -25,18 +25,18 @@
 //!
 //! - `Arc::unwrap_or_clone` is pure, and does not panic
 //! - `Run::of` is pure, and does not panic
-//! - `State::of` is pure, and does not panic
 //! - `State::finished` is pure, and does not panic
+//! - `State::of` is pure, and does not panic
 //! - `State::stopping` is pure, and does not panic
 //! - `Text::default` is pure, and does not panic
 //! - `Text::from` is pure, and does not panic
-//! - `mail_result` is pure, and does not panic
 //! - `begins_run` is pure, and does not panic
 //! - `child` is pure, and does not panic
-//! - `mismatch_message` is pure, and does not panic
-//! - `is_child` is pure, and does not panic
-//! - `parent` is pure, and does not panic
 //! - `index_result` is pure, and does not panic
+//! - `is_child` is pure, and does not panic
+//! - `mail_result` is pure, and does not panic
+//! - `mismatch_message` is pure, and does not panic
+//! - `parent` is pure, and does not panic
 //! - nothing depends on the order of clock readings that `shard` takes for inputs with different keys: each
 //!   partition has its own clock
 //! - it is acceptable that a crash of `shard` loses the volatile state of only some keys, and `start` fires for
@@ -126,15 +126,18 @@ anabranch::protocol! {
         valid_request(req, key, function, args) <= run(req, key, function, args), if is_valid_name(&key);
         start_request(key, function, args) <= valid_request(_, key, function, args);
         start_request(key, function, args) <= begin(key, function, args);
-        event started(key => min((function, args))) <= start_request(key, function, args), !old running(key, ..), !old done(key, ..);
+        event started(key => min((function, args))) <= start_request(key, function, args),
+            !old running(key, ..), !old done(key, ..);
         on started(key, (function, args)) {
             running(key, function, args, now_ms()) <=;
             turn(key, 0) <=;
         }
 
-        rejection(key, req, why) <= valid_request(req, key, function, args), running(key, other_function, other_args, _),
+        rejection(key, req, why) <= valid_request(req, key, function, args),
+            running(key, other_function, other_args, _),
             let Some(why) = mismatch_message(&key, (&function, &args), (&other_function, &other_args));
-        rejection(key, req, why) <= valid_request(req, key, function, args), done(key, other_function, other_args, ..),
+        rejection(key, req, why) <= valid_request(req, key, function, args),
+            done(key, other_function, other_args, ..),
             let Some(why) = mismatch_message(&key, (&function, &args), (&other_function, &other_args));
         rejection(key, req, invalid_key_message(&key)) <= launch(req, key, ..), if !is_valid_name(&key);
         rejection(key, req, invalid_key_message(&key)) <= run(req, key, ..), if !is_valid_name(&key);
@@ -147,7 +150,8 @@ anabranch::protocol! {
         attempt(key, at, false) <= advance.done(key, _, at, Next::Forgotten), turn(key, at);
         attempt(key, at, true) <= outside.done(key, _, at, Next::Forgotten), turn(key, at);
         early_retry(key, stagger(&key)) <= start(_), turn(key, _);
-        early_retry(key, time_between(now_ms(), until)) <+ next_action(key, _, Next::Fails(_, until)), if until < NO_LIMIT;
+        early_retry(key, time_between(now_ms(), until)) <+ next_action(key, _, Next::Fails(_, until)),
+            if until < NO_LIMIT;
         attempt(key, at, false) <= early_retry_due(key), turn(key, at), !old in_flight(key, _);
         early_retry(key, _) <- early_retry_due(key);
         event history(key => collect((n, name, given))) <= attempt(key, ..), log(key, n, name, given, _);
@@ -159,8 +163,10 @@ anabranch::protocol! {
         durable table stopping(key: Text, force: bool) routed by key;
         on attempt(key, at, effect_allowed), running(key, function, args, born), !stopping(key, true) {
             in_flight(key, at) <+;
-            advance(key, born, at, now_ms(), Told::All(function, args, history[key].unwrap_or_default())) <~ if !effect_allowed;
-            outside(key, born, at, now_ms(), Told::All(function, args, history[key].unwrap_or_default())) <~ if effect_allowed;
+            advance(key, born, at, now_ms(), Told::All(function, args, history[key].unwrap_or_default())) <~
+                if !effect_allowed;
+            outside(key, born, at, now_ms(), Told::All(function, args, history[key].unwrap_or_default())) <~
+                if effect_allowed;
         }
 
         resume(key, at + 1, name, given) <= step_completed(key, at, name, given), !stopping(key, true);
@@ -172,7 +178,8 @@ anabranch::protocol! {
         durable table stopped(key: Text) routed by key;
         table effect_attempted(key: Text => at: u64);
         event yields_to_cancel(key: Text, at: u64);
-        on next_action(key, at, Next::Outside(_)), running(key, _, _, born), !stopping(key, true), !yields_to_cancel(key, _) {
+        on next_action(key, at, Next::Outside(_)), running(key, _, _, born), !stopping(key, true),
+            !yields_to_cancel(key, _) {
             in_flight(key, at) <+;
             outside(key, born, at, now_ms(), Told::Go) <~;
         }
@@ -199,7 +206,8 @@ anabranch::protocol! {
         worker_response(key, at, next) <= advance.done(key, _, at, next);
         worker_response(key, at, next) <= outside.done(key, _, at, next);
         event next_action(key, at => min(next)) <= worker_response(key, at, next), turn(key, at);
-        step_requested(key, at, name, what) <= next_action(key, at, Next::Step(name, what, _)), !yields_to_cancel(key, _);
+        step_requested(key, at, name, what) <= next_action(key, at, Next::Step(name, what, _)),
+            !yields_to_cancel(key, _);
         on step_requested(key, at, name, what) {
             turn(key, _) <-;
             step(key, at, name) <=;
@@ -217,8 +225,10 @@ anabranch::protocol! {
             holds(key, _) <-;
         }
 
-        begin(child, function, args) @ shard.of(child) <~ step_requested(_, _, _, Step::Begin(child, function, args));
-        stop(child) @ shard.of(child) <~ step_requested(_, _, name, Step::Wait(child, ..)), if without_mark(&name) == CANCEL;
+        begin(child, function, args) @ shard.of(child) <~
+            step_requested(_, _, _, Step::Begin(child, function, args));
+        stop(child) @ shard.of(child) <~ step_requested(_, _, name, Step::Wait(child, ..)),
+            if without_mark(&name) == CANCEL;
         step_completed(key, at, name, given) <= touched(key, at, given), step(key, at, name);
         on step_completed(key, at, name, given) {
             log(key, at, name, given, now_ms()) <=;
@@ -268,8 +278,10 @@ anabranch::protocol! {
         effect_attempted(key, _) <- finished(key, _);
         attempt(key, at, false) <= cancel(_, key, false), turn(key, at), !old in_flight(key, _);
         attempt(key, at, false) <= stop(key), turn(key, at), !old in_flight(key, _);
-        yields_to_cancel(key, at) <= next_action(key, at, next), stopping(key, force), if next.yields_to_cancel(force);
-        yields_to_cancel(key, at) <= next_action(key, at, Next::Outside(false)), stopping(key, false), !effect_attempted(key, at);
+        yields_to_cancel(key, at) <= next_action(key, at, next), stopping(key, force),
+            if next.yields_to_cancel(force);
+        yields_to_cancel(key, at) <= next_action(key, at, Next::Outside(false)), stopping(key, false),
+            !effect_attempted(key, at);
         view forced(key, at) <= stopping(key, true), turn(key, at);
         view forced_idle(key, at) <= forced(key, at), !in_flight(key, _);
         interrupt(key, at) <= yields_to_cancel(key, at);
@@ -283,8 +295,10 @@ anabranch::protocol! {
         table wait_remaining(key: Text => left: Duration, until: u64);
         timer wait_timeout(key: Text) after left while wait_remaining(key, left, _);
         interrupt(key, at) <= new (stopping(key, force), awaits(key, what, deaf), step(key, at, _)),
-            if force || !deaf && !is_child(&what), !mail(key, what, _), !wait_timeout(key), !first_ready(key, _);
-        step_completed(key, at, Text::from("cancel"), Given::Cancelled) <= interrupt(key, at), !stopping(key, true);
+            if force || !deaf && !is_child(&what), !mail(key, what, _), !wait_timeout(key),
+            !first_ready(key, _);
+        step_completed(key, at, Text::from("cancel"), Given::Cancelled) <= interrupt(key, at),
+            !stopping(key, true);
         on step_completed(key, _, _, Given::Cancelled) {
             stopped(key) <=;
             stopping(key, false) <-;
@@ -313,21 +327,27 @@ anabranch::protocol! {
 
         release(place, owner, Write::Keep) @ shard.of(place) <~ check_holder(key, place, owner),
             let born = owner.born, !running(key, _, _, born), !done(key, _, _, born, _);
-        event recorded_steps(key => collect((at, name, given, ms))) <= show(_, key), log(key, at, name, given, ms);
-        reply show(req, Some(Run::of(function, args, born, State::of(step[key], last_error[key]), recorded_steps[key]))) <~
-            show(req, key), running(key, function, args, born), !done(key, ..), !stopping(key, _);
-        reply show(req, Some(Run::of(function, args, born, State::stopping(last_error[key]), recorded_steps[key]))) <~ show(req, key),
-            running(key, function, args, born), !done(key, ..), stopping(key, _);
-        reply show(req, Some(Run::of(function, args, born, State::finished(result), recorded_steps[key]))) <~ show(req, key),
-            done(key, function, args, born, result);
+        event recorded_steps(key => collect((at, name, given, ms))) <= show(_, key),
+            log(key, at, name, given, ms);
+        reply show(req,
+                Some(Run::of(function, args, born, State::of(step[key], last_error[key]),
+                recorded_steps[key]))) <~ show(req, key), running(key, function, args, born), !done(key, ..),
+            !stopping(key, _);
+        reply show(req,
+                Some(Run::of(function, args, born, State::stopping(last_error[key]), recorded_steps[key]))) <~
+            show(req, key), running(key, function, args, born), !done(key, ..), stopping(key, _);
+        reply show(req, Some(Run::of(function, args, born, State::finished(result), recorded_steps[key]))) <~
+            show(req, key), done(key, function, args, born, result);
         reply show(req, None) <~ show(req, key), !running(key, ..), !done(key, ..);
         delivered(key, name, value) <= post(key, name, value);
         delivered(key, name, Some(value)) <= signal(_, key, name, value), if is_valid_name(&name);
         mail(key, name, min(value)) <= delivered(key, name, value), running(key, ..), !old mail(key, name, _);
-        conflicting_signal(key, req) <= signal(req, key, name, value), mail(key, name, known), if known != Some(value);
+        conflicting_signal(key, req) <= signal(req, key, name, value), mail(key, name, known),
+            if known != Some(value);
         reply signal(req, running[key].is_some()) <~ signal(req, key, ..), !conflicting_signal(key, req);
         reply signal(req, false) <~ signal(req, key, ..), conflicting_signal(key, req);
-        awaits(key, name, deaf) <= next_action(key, _, Next::Step(_, Step::Wait(name, ..), deaf)), !yields_to_cancel(key, _);
+        awaits(key, name, deaf) <= next_action(key, _, Next::Step(_, Step::Wait(name, ..), deaf)),
+            !yields_to_cancel(key, _);
         on step_requested(key, _, _, Step::Wait(_, ms, _)), if ms > 0, let until = now_ms().saturating_add(ms) {
             alarm(until, key) <=;
             wait_remaining(key, time_between(0, ms), until) <=;
@@ -336,8 +356,8 @@ anabranch::protocol! {
         wait_remaining(key, time_between(now_ms(), until), until) <= start(_), alarm(until, key);
         step_completed(key, at, name, mail_result(&name, value)) <=
             new (awaits(key, what, _), mail(key, what, value), step(key, at, name));
-        step_completed(key, at, name, Given::Late) <= wait_timeout(key), step(key, at, name), awaits(key, what, _),
-            !mail(key, what, _), !first_ready(key, _);
+        step_completed(key, at, name, Given::Late) <= wait_timeout(key), step(key, at, name),
+            awaits(key, what, _), !mail(key, what, _), !first_ready(key, _);
 
         durable table either(key: Text, mail: Text => number: u64) routed by key;
         either(key, name, min(n)) <= step_requested(key, _, _, Step::Wait(_, _, names)),
@@ -398,8 +418,10 @@ anabranch::protocol! {
         row(place, _) <- row_write(place, Write::Remove);
 
         ghost table executions(place: Place, step: (Text, u64, u64) => n: u64);
-        executions(place, step, 1) <= execute(place, job), let step = job.step(), !old executions(place, step, _);
-        executions(place, step, n + 1) <+ execute(place, job), let step = job.step(), old executions(place, step, n);
+        executions(place, step, 1) <= execute(place, job), let step = job.step(),
+            !old executions(place, step, _);
+        executions(place, step, n + 1) <+ execute(place, job), let step = job.step(),
+            old executions(place, step, n);
     }
 
     /// Safety: each step executes at most once on its row.
