@@ -5,6 +5,7 @@ mod codegen;
 mod cost;
 mod diagnostics;
 mod effects;
+mod facts;
 mod modules;
 mod print;
 mod programs;
