@@ -57,7 +57,7 @@ impl Pair {
     /// The original, then the scaled protocol with each of [`PARTITIONS`].
     pub fn series(&self) -> Result<Vec<Setup>> {
         let mut series = vec![self.original()?];
-        let unit = if self.scaled.protocol.is_sharded() { "shard" } else { "partition" };
+        let unit = if self.scaled.protocol.is_sharded { "shard" } else { "partition" };
         for partitions in PARTITIONS {
             let label = anabranch::core::count(partitions as usize, unit);
             let mut setup = self.planned(&label, self.scaled)?;
