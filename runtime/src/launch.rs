@@ -1,6 +1,6 @@
 //! Runs each node as a process on this machine. Contains both the supervisor's side and the node's.
 //!
-//! For each node, the supervisor starts its own program with arguments that lead to [`child`]. The two communicate over
+//! For each node, the supervisor starts its own program with arguments that lead to [`child()`]. The two communicate over
 //! the node's standard input and output, which lets nodes pick free ports without a race:
 //!
 //! ```text
@@ -51,7 +51,7 @@ use std::time::{Duration, Instant};
 pub struct LaunchOptions {
     /// The executable to run, usually the current one.
     pub program: PathBuf,
-    /// Arguments that make it call [`child`].
+    /// Arguments that make it call [`child()`].
     pub args: Vec<OsString>,
     /// The timeout for methods that wait for nodes to become ready.
     pub timeout: Duration,

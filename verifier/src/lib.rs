@@ -3,9 +3,9 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`sim`] | deterministic simulation of compiled nodes, with injected faults |
-//! | [`explore`] | model checking: all orders of events in a small scope |
-//! | [`equivalence`] | comparison of a rewritten protocol with its original, in a bounded scope |
-//! | [`validation`] | exact comparison of one role's ticks, before and after a local rewrite |
+//! | `explore` | model checking: all orders of events in a small scope |
+//! | `equivalence` | comparison of a rewritten protocol with its original, in a bounded scope |
+//! | `validation` | exact comparison of one role's ticks, before and after a local rewrite |
 //! | [`check`] | checkers for client histories, such as linearizability and serializability |
 //!
 //! This example model-checks a protocol from its source text. A crash erases the table, which violates the invariant.
@@ -33,7 +33,7 @@
 //! ```
 //!
 //! Below these modules are three engines behind `engine`: the reference interpreter `interp`, the plan executor
-//! `exec`, and `compiled` nodes. [`eval`] evaluates Rust expressions for the first two without rustc.
+//! `exec`, and `compiled` nodes. `eval` evaluates Rust expressions for the first two without rustc.
 
 // Syntax trees hold spans, so neither they nor engines can leave their thread. `Arc` only avoids a lifetime parameter.
 #![allow(clippy::arc_with_non_send_sync)]
@@ -46,6 +46,7 @@ pub mod diagram;
 mod durations;
 #[doc(hidden)]
 pub mod engine;
+#[doc(hidden)]
 pub mod equivalence;
 #[doc(hidden)]
 pub mod eval;

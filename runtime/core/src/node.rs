@@ -8,6 +8,8 @@
 
 mod descriptor;
 
+pub use descriptor::Descriptor;
+#[doc(hidden)]
 pub use descriptor::*;
 
 use crate::id::Req;
@@ -22,6 +24,7 @@ use std::sync::Arc;
 /// An address names an instance that the [`Layout`] does not have.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("there is no {address}: the deployment has {instances}, counted from 0")]
+#[doc(hidden)]
 pub struct UnknownNode {
     address: String,
     instances: u32,
@@ -120,18 +123,21 @@ impl Layout {
 /// The route is hashed again, so that the instance is independent of the partition. Otherwise 4 instances of 4
 /// partitions would spread keys over 4 nodes instead of 16.
 #[inline]
+#[doc(hidden)]
 pub fn instance_of(route: u32, instances: u32) -> u32 {
     (crate::data::mix(route.into()) % u64::from(instances.max(1))) as u32
 }
 
 /// The partition that owns the routing value `by`, which is a route or a partition number, modulo `partitions`.
 #[inline]
+#[doc(hidden)]
 pub fn partition_of(by: u64, partitions: u32) -> u32 {
     (by % u64::from(partitions.max(1))) as u32
 }
 
 /// The arguments for creating a node.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Setup {
     /// The whole deployment's layout.
     pub layout: Arc<Layout>,
@@ -163,6 +169,7 @@ impl Setup {
 
 /// How `unique()` generates ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(hidden)]
 pub enum Ids {
     /// From a counter. This is fast, but ids depend on the order of evaluation.
     Counted {
@@ -180,6 +187,7 @@ pub enum Ids {
 
 /// The arguments of a tick.
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub struct TickArgs {
     /// The value of `now_ms()`, and the start time of new timers.
     pub now_ms: u64,
@@ -189,6 +197,7 @@ pub struct TickArgs {
 
 /// The outputs of a tick. It is reused across ticks, and the driver clears what it has consumed.
 #[derive(Clone, Debug, Default)]
+#[doc(hidden)]
 pub struct Outbox {
     /// Messages by receiving node ([`NodeIndex`]); empty batches are common.
     pub batches: Vec<Batch>,
@@ -220,6 +229,7 @@ pub struct Outbox {
 
 /// Encoded messages to one node. Each message is its relation's tag, then its columns.
 #[derive(Clone, Debug, Default)]
+#[doc(hidden)]
 pub struct Batch {
     /// The messages, concatenated.
     pub bytes: Vec<u8>,
@@ -229,6 +239,7 @@ pub struct Batch {
 
 /// A response to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(hidden)]
 pub struct Reply {
     /// The request's id.
     pub req: Req,
@@ -240,6 +251,7 @@ pub struct Reply {
 
 /// The content of a response. Only the first response to a request counts.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(hidden)]
 pub enum Answer {
     /// The encoded reply columns.
     Reply(crate::data::Bytes),
@@ -251,6 +263,7 @@ pub enum Answer {
 
 /// A row of a timer that may fire.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[doc(hidden)]
 pub struct TimerRow {
     /// When it is due, in the clock of [`TickArgs::now_ms`].
     pub due_ms: u64,
@@ -263,12 +276,14 @@ pub struct TimerRow {
 /// A violated invariant of the program. The node must stop.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
+#[doc(hidden)]
 pub struct Broken {
     /// Describes the violation in the protocol's terms, and names the rules by file and line.
     pub message: String,
 }
 
 /// One instance of a role, or one partition of an instance.
+#[doc(hidden)]
 pub trait Node: Send {
     /// Decodes messages into the next tick's inbox, and returns their number. If any is malformed, none takes effect.
     fn deliver(&mut self, messages: &mut Reader<'_>) -> Result<u32, WireError>;
@@ -414,6 +429,7 @@ impl<P: Protocol + ?Sized> Protocol for &P {
 }
 
 /// The nodes of a protocol with another descriptor, such as one that has a new name or the functions for its calls.
+#[doc(hidden)]
 pub struct Customized {
     /// The protocol that creates the nodes.
     pub rules: &'static dyn Protocol,
@@ -437,12 +453,14 @@ impl Protocol for Customized {
 }
 
 /// The number of shards of a deployment; 1 unless the protocol [is sharded](Descriptor::is_sharded).
+#[doc(hidden)]
 pub fn shards(protocol: &dyn Protocol, layout: &Layout) -> u32 {
     layout.roles.first().filter(|_| protocol.is_sharded).map_or(1, |role| role.partitions.max(1))
 }
 
 /// The shard of a node. Every instance has one node in each shard, and they are numbered consecutively.
 #[inline]
+#[doc(hidden)]
 pub fn shard_of(node: NodeIndex, shards: u32) -> u32 {
     if shards > 1 { node.0 % shards } else { 0 }
 }
@@ -453,6 +471,7 @@ pub fn shard_of(node: NodeIndex, shards: u32) -> u32 {
 /// before all have restarted (a *barrier*), because a member that has not noticed the restart could send a client a
 /// response that cannot be retracted. Nodes outside all groups restart independently. Groups have at least two nodes,
 /// and are sorted by their first node.
+#[doc(hidden)]
 pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
     let mut groups: BTreeMap<(u16, u32), Vec<NodeIndex>> = BTreeMap::new();
     for node in (0..layout.nodes()).map(NodeIndex) {
@@ -468,6 +487,7 @@ pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
 }
 
 /// The group in [`fate_groups`] that contains `node`, or the node alone if there is none.
+#[doc(hidden)]
 pub fn fate_of(roles: &[RoleInfo], layout: &Layout, node: NodeIndex) -> Vec<NodeIndex> {
     let groups = fate_groups(roles, layout);
     groups.into_iter().find(|group| group.contains(&node)).unwrap_or_else(|| vec![node])
@@ -494,6 +514,7 @@ mod fate {
 }
 
 /// The functions that a program registers for the calls of its nodes.
+#[doc(hidden)]
 pub trait Functions: Send + Sync {
     /// Lists mismatches with a protocol's calls: missing functions, wrong types, and unknown names.
     fn check(&self, calls: &[CallInfo]) -> Vec<String>;
@@ -511,10 +532,12 @@ pub trait Functions: Send + Sync {
 }
 
 /// A call in flight. It resolves to the encoded result columns, or to an error.
+#[doc(hidden)]
 pub type CallFuture = std::pin::Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
 /// The limits for calls of one function: timeout, concurrency, and when they may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(hidden)]
 pub struct CallBounds {
     /// The timeout, after which a call is cancelled and fails.
     pub within: std::time::Duration,
@@ -526,6 +549,7 @@ pub struct CallBounds {
 
 /// What expressions may refer to besides their variables.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Env {
     /// The layout.
     pub layout: Arc<Layout>,
@@ -537,6 +561,7 @@ pub struct Env {
 
 /// The Rust expressions of a program as functions over erased values, by their number in the IR
 /// (`anabranch_lang::ir::LeafId`).
+#[doc(hidden)]
 pub trait Leaves: Send + Sync {
     /// Evaluates an expression. `values` holds its variables in the order of `ir::Expr::vars`, then its holes. A `for`
     /// expression gives a list. Returns `None` on an arithmetic error, such as an overflow.

@@ -1,7 +1,7 @@
 //! Compares a protocol with its original in many small scopes, within a budget.
 //!
 //! One list of requests covers little, so the `stages` try many [scripts](super::script), each in many
-//! [scopes](super::scopes). Arguments come from the [workload generator](crate::workload): the program's constants and
+//! [scopes](mod@super::scopes). Arguments come from the [workload generator](crate::workload): the program's constants and
 //! their neighbours, few enough that keys collide, and parts of earlier responses. Each script uses one
 //! [interpretation](crate::eval::symbol), called a *reading*, of the uninterpreted functions.
 //!

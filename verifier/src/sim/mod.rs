@@ -39,17 +39,21 @@ mod client;
 mod copies;
 mod fate;
 pub mod faults;
+#[doc(hidden)]
 pub mod file;
 pub mod kv;
 
 pub(crate) mod coverage;
 mod host;
 mod net;
+#[doc(hidden)]
 pub mod outage;
+#[doc(hidden)]
 pub mod pace;
 pub mod plan;
 mod shadow;
 mod shapes;
+#[doc(hidden)]
 pub mod shrink;
 
 mod event_loop;

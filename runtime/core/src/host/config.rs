@@ -58,7 +58,7 @@ pub struct Config {
     pub names: Arc<[String]>,
     /// The role of each node.
     pub roles: Vec<u16>,
-    /// By role: whether it [votes], and so makes progress without a minority.
+    /// By role: whether it [votes](crate::node::RoleInfo::votes), and so makes progress without a minority.
     pub votes: Vec<bool>,
     /// This node's number.
     pub me: u32,
