@@ -197,7 +197,7 @@ impl<'a> Survey<'a> {
     /// barrier does not count.
     pub fn survivor(&self, node: NodeIndex) -> Option<String> {
         let mut group = replaced_together(self.protocol, &self.deployment, node).into_iter();
-        let serves = |other| self.stats(other).is_some_and(|stats| !stats.is_waiting());
+        let serves = |other| self.stats(other).is_some_and(|stats| !stats.waiting);
         group.find(|&other| other != node && serves(other)).map(|other| self.deployment.node_name(other))
     }
 

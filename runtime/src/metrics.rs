@@ -17,8 +17,6 @@ const HANGS_MS: u64 = 5000;
 pub const DISK: &str = "the disk";
 /// The [`HealthProblem::with`] of a node that accepts no requests.
 pub const REQUESTS: &str = "requests";
-/// The prefix of the alarm of a node that waits at the restart barrier.
-pub(crate) const WAITING: &str = "it waits for nodes that share its fate";
 
 /// A node's state, as reported to tools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +30,8 @@ pub struct NodeStats {
     pub incarnation: u64,
     /// Whether the node has connected to all its peers.
     pub ready: bool,
+    /// Whether the node waits for the nodes that share its fate, and has run no tick since it started.
+    pub waiting: bool,
     /// How long the node has been running.
     pub uptime_ms: u64,
     /// The clock that its rules see, in milliseconds since the Unix epoch.
@@ -138,6 +138,14 @@ pub struct HealthProblem {
     pub with: String,
     /// A description, with advice.
     pub text: String,
+    /// Equal for the problems of several nodes that differ at most in how long a peer has been out of reach.
+    pub key: String,
+}
+
+impl HealthProblem {
+    pub(crate) fn new(with: &str, text: String) -> HealthProblem {
+        HealthProblem { with: with.to_string(), key: text.clone(), text }
+    }
 }
 
 impl PeerStats {
@@ -176,7 +184,7 @@ impl NodeStats {
         let away: Vec<&str> = away.map(|peer| &*peer.node).collect();
         // One unhealthy node must not keep all nodes that start later from becoming ready.
         let goes_without = self.uptime_ms >= SLOW_MS && 2 * away.len() <= self.peers.len();
-        if !self.ready && !goes_without && !self.is_waiting() {
+        if !self.ready && !goes_without && !self.waiting {
             return Err(NotReady(format!(
                 "it has not connected to all other nodes yet: {}",
                 away.join(", ")
@@ -188,11 +196,6 @@ impl NodeStats {
         self.alarms.first().map_or(Ok(()), |why| Err(NotReady(why.clone())))
     }
 
-    /// Whether the node waits for the nodes that share its fate, and has run no tick since it started.
-    pub fn is_waiting(&self) -> bool {
-        self.alarms.first().is_some_and(|alarm| alarm.starts_with(WAITING))
-    }
-
     /// Whether the node's disk hangs.
     pub fn hangs(&self) -> bool {
         self.disk.as_ref().is_some_and(|disk| disk.busy_ms >= HANGS_MS)
@@ -201,8 +204,7 @@ impl NodeStats {
     /// The health problems that this node observes.
     pub fn health_problems(&self) -> Vec<HealthProblem> {
         let mut troubles = Vec::new();
-        let mut report =
-            |with: &str, text: String| troubles.push(HealthProblem { with: with.to_string(), text });
+        let mut report = |with: &str, text: String| troubles.push(HealthProblem::new(with, text));
         if self.crowded {
             let text = "it refuses new clients, because it has reached its limit of open files: raise the \
                  limit, or find out what holds the connections";
@@ -247,17 +249,19 @@ impl NodeStats {
                  speculative nodes wait for it: add it again";
             report(name, format!("{name}, {text} (`anabranch replace`, `anabranch member add`)"));
         }
-        self.peer_problems(&mut report);
+        self.peer_problems(&mut troubles);
+        let mut report = |with: &str, text: String| troubles.push(HealthProblem::new(with, text));
         self.backpressure_problem(disk.waiting_bytes, &mut report);
         troubles
     }
 
-    fn peer_problems(&self, report: &mut impl FnMut(&str, String)) {
+    fn peer_problems(&self, problems: &mut Vec<HealthProblem>) {
         // Without the fencing coordinator no WAL commits, so do not blame the peers' disks.
         let away = |peer: &PeerStats| !peer.connected || peer.silent_ms >= SLOW_MS;
         let unvouched = self.peers.iter().any(|peer| peer.arbiter && away(peer));
         for peer in &self.peers {
             let name = &peer.node;
+            let mut report = |with: &str, text: String| problems.push(HealthProblem::new(with, text));
             if peer.given_up {
                 let text = format!(
                     "{name} fell too far behind, or had been removed, and messages to it are dropped \
@@ -268,10 +272,12 @@ impl NodeStats {
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
                 let unknown = "check that it is running, and that the network connects the two nodes";
                 let (time, why) = (time(peer.silent_ms), peer.refusal.as_deref().unwrap_or(unknown));
-                report(
-                    name,
-                    format!("{name} has been out of reach for {time}: {why}{}", peer.outage_consequence()),
-                );
+                let cause = format!("{why}{}", peer.outage_consequence());
+                problems.push(HealthProblem {
+                    with: name.clone(),
+                    text: format!("{name} has been out of reach for {time}: {cause}"),
+                    key: format!("{name} is out of reach: {cause}"),
+                });
             } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS && (peer.arbiter || !unvouched)
             {
                 let time = time(self.lag_ms);
@@ -356,7 +362,7 @@ impl NodeStats {
         );
         put("process_resident_memory_bytes", "gauge", &[("", &self.rss_bytes)]);
         put("anabranch_ready", "gauge", &[("", &u8::from(self.serves().is_ok()))]);
-        put("anabranch_waiting", "gauge", &[("", &u8::from(self.is_waiting()))]);
+        put("anabranch_waiting", "gauge", &[("", &u8::from(self.waiting))]);
         put("anabranch_incarnation", "gauge", &[("", &self.incarnation)]);
         put("anabranch_uptime_seconds", "gauge", &[("", &seconds(self.uptime_ms))]);
         put("anabranch_pressed", "gauge", &[("", &u8::from(self.pressed))]);

@@ -87,7 +87,7 @@ impl LoopState {
             LoopState::Running(stats) | LoopState::Vacant(stats) => stats.health_problems(),
             // Keep the last problems: none is known to be resolved.
             LoopState::Stuck(_, stats) => {
-                let stuck = HealthProblem { with: "the loop".into(), text: self.live().unwrap_err().0 };
+                let stuck = HealthProblem::new("the loop", self.live().unwrap_err().0);
                 [stats.health_problems(), vec![stuck]].concat()
             }
         }
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn a_problem_is_logged_when_it_persists_and_when_it_ends() {
         let mut problem_log = ProblemLog::default();
-        let problem = [HealthProblem { with: "the disk".into(), text: "hangs".into() }];
+        let problem = [HealthProblem::new("the disk", "hangs".into())];
         let mut looks = |problems: &[HealthProblem], times: u32| {
             let mut logged = Vec::new();
             for _ in 0..times {

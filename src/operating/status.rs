@@ -247,8 +247,15 @@ fn present(mut rows: Vec<Row>, directory: &Directory) -> Vec<Row> {
     rows
 }
 
-/// Problems, as pairs of node name and description.
-type Problems = Vec<(String, String)>;
+/// What is wrong at one node.
+struct Problem {
+    node: String,
+    text: String,
+    /// Problems with the same key are shown on one line.
+    key: String,
+}
+
+type Problems = Vec<Problem>;
 
 impl Row {
     fn stats(&self) -> Option<&NodeStats> {
@@ -275,7 +282,7 @@ impl Row {
 
     fn json(&self, problems: &Problems) -> String {
         let problems: Vec<&str> =
-            problems.iter().filter(|(node, _)| *node == self.name).map(|(_, text)| text.as_str()).collect();
+            problems.iter().filter(|one| one.node == self.name).map(|one| one.text.as_str()).collect();
         let value = json!({
             "node": self.name, "state": self.word().to_lowercase(), "requests_per_s": self.rate,
             "troubles": problems, "stats": self.stats(),
@@ -296,7 +303,10 @@ fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
         let awaited = seen
             .max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited))
             .map_or("", PeerStats::outage_consequence);
-        let mut report = |text: String| problems.push((row.name.clone(), text + awaited));
+        let mut report_as = |text: String, key: String| {
+            problems.push(Problem { node: row.name.clone(), text: text + awaited, key: key + awaited });
+        };
+        let mut report = |text: String| report_as(text.clone(), text);
         match (&row.state, down.get(&row.name)) {
             // The node may have restarted since, or another program may have its port.
             (State::Down(error), Some(how)) => {
@@ -333,8 +343,8 @@ fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
                 let asked = |with: &str| with == REQUESTS && !stats.pressed && !stats.full;
                 let own = stats.health_problems().into_iter();
                 let own = own.filter(|t| !known(&t.with) && !follows(&t.with) && !asked(&t.with));
-                own.for_each(|t| report(t.text));
-                skewed(stats.clock_ms).into_iter().for_each(report);
+                own.for_each(|t| report_as(t.text, t.key));
+                skewed(stats.clock_ms).into_iter().for_each(|text| report_as(text.clone(), text));
             }
         }
     }
@@ -348,7 +358,7 @@ fn with_nodes_of_instances(
     deployment: &Deployment,
 ) -> Problems {
     let instances = crate::operating::platform::instances(protocol, deployment);
-    for (node, text) in &mut problems {
+    for Problem { node, text, key } in &mut problems {
         let Some((first, rest)) = text.split_once(' ') else { continue };
         let Some(instance) = instances.iter().find(|one| one.name == first && one.nodes.len() > 1) else {
             continue;
@@ -359,6 +369,7 @@ fn with_nodes_of_instances(
         let nodes = instance.nodes.iter().filter(|node| shard == Some(shard_of(**node, shards)));
         let names = Vec::from_iter(nodes.map(|node| deployment.node_name(*node)));
         *text = format!("{first} ({}) {rest}", names.join(", "));
+        key.push_str(&names.concat());
     }
     problems
 }
@@ -368,7 +379,7 @@ fn with_nodes_of_instances(
 fn is_healthy(rows: &[Row], problems: &Problems) -> bool {
     let warnings = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.warnings);
     let warns = |text: &String| warnings.clone().any(|raised| raised == text);
-    rows.iter().all(Row::ready) && problems.iter().all(|(_, text)| warns(text))
+    rows.iter().all(Row::ready) && problems.iter().all(|one| warns(&one.text))
 }
 
 /// Describes a node's clock skew, if the node reports its clock and the skew exceeds [`SKEW`]. Leases and state
@@ -435,22 +446,14 @@ fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
     if !problems.is_empty() {
         out += "\n";
     }
-    // Merge the problems of several nodes that differ only in their duration.
-    let without_duration = |text: &str| match text
-        .split_once(" for ")
-        .and_then(|(what, rest)| Some((what, rest.split_once(": ")?.1)))
-    {
-        Some((what, why)) if what.ends_with("out of reach") => format!("{what}{why}"),
-        _ => text.to_string(),
-    };
-    let mut merged: Vec<(String, &str)> = Vec::new();
-    for (node, text) in problems {
-        match merged.iter_mut().find(|(_, before)| without_duration(before) == without_duration(text)) {
-            Some((nodes, _)) => *nodes += &format!(", {node}"),
-            None => merged.push((node.clone(), text)),
+    let mut merged: Vec<(String, &Problem)> = Vec::new();
+    for problem in problems {
+        match merged.iter_mut().find(|(_, before)| before.key == problem.key) {
+            Some((nodes, _)) => *nodes += &format!(", {}", problem.node),
+            None => merged.push((problem.node.clone(), problem)),
         }
     }
-    for (nodes, text) in merged {
+    for (nodes, Problem { text, .. }) in merged {
         let each = if nodes.contains(',') && text.starts_with("it") { "each of " } else { "" };
         out += &format!("{each}{nodes}: {text}\n");
     }
@@ -503,7 +506,11 @@ mod tests {
             (stats.clock_ms, stats.peers[0].awaited) = (1000, true);
         }
         let silent = Row { name: "b.0".into(), state: State::Silent(SILENT), rate: None };
-        let [(_, clock), (_, waits)] = &problems(&[one, silent], &BTreeMap::new())[..] else { panic!("two") };
+        let [Problem { text: clock, .. }, Problem { text: waits, .. }] =
+            &problems(&[one, silent], &BTreeMap::new())[..]
+        else {
+            panic!("two")
+        };
         assert!(
             clock.contains("days behind")
                 && waits.ends_with("; responses that depend on its last changes wait for it"),
@@ -519,7 +526,7 @@ mod tests {
             panic!("up")
         };
         (asked.peers[0].pressed, asks.pressed) = (true, true);
-        let [(node, text)] = &problems(&rows, &BTreeMap::new())[..] else { panic!("one") };
+        let [Problem { node, text, .. }] = &problems(&rows, &BTreeMap::new())[..] else { panic!("one") };
         assert!(node == "b.0" && text.contains("b.1 is slow"), "{node}: {text}");
     }
 

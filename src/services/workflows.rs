@@ -117,13 +117,10 @@ pub fn run(args: &Workflows, protocols: &Protocols) -> Result {
             };
             let took = runs.request("signal", &name.run, &[Value::str(signal), response])?;
             // The function may wait for the signal only later.
-            let what = match state_text(&items(&found)[3]) {
-                (waits, _)
-                    if waits.starts_with("waits for `signal ")
-                        && waits != format!("waits for `signal {signal}`") =>
-                {
-                    format!("{waits}, and will receive this value when it waits for `{signal}`")
-                }
+            let what = match awaited_signal(&items(&found)[3]) {
+                Some(other) if other != *signal => format!(
+                    "waits for `signal {other}`, and will receive this value when it waits for `{signal}`"
+                ),
                 _ => format!("has received the signal `{signal}`"),
             };
             done(name, took, &what, &format!("has another answer to {signal:?}"))
@@ -362,6 +359,13 @@ fn state_text(state: &Value) -> (String, Option<&Value>) {
         },
         other => (text(other), None),
     }
+}
+
+/// The signal that a run in this state waits for.
+fn awaited_signal(state: &Value) -> Option<String> {
+    let Value::Variant(_, name, fields) = state else { return None };
+    let ("Waits", [step]) = (&**name, &fields[..]) else { return None };
+    text(step).strip_prefix("signal ").map(String::from)
 }
 
 fn show(runs: &Service, run: &str) -> Result {

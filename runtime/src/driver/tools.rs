@@ -7,7 +7,7 @@
 use super::Driver;
 use crate::calls::Calling;
 use crate::data_dir::Store;
-use crate::metrics::{DiskStats, NodeStats, PeerStats, WAITING, cpu_us, rss_bytes};
+use crate::metrics::{DiskStats, NodeStats, PeerStats, cpu_us, rss_bytes};
 use anabranch_core::data::Schema;
 use anabranch_core::host::PeerStatus;
 use anabranch_core::value::Value;
@@ -96,6 +96,7 @@ impl Driver {
             version: self.version.clone(),
             incarnation: self.incarnation,
             ready: self.host.is_ready(),
+            waiting: self.host.is_waiting() && self.host.missing_members().is_empty(),
             uptime_ms: now.as_millis() as u64,
             clock_ms: self.now().1,
             cpu_user_us,
@@ -148,7 +149,7 @@ impl Driver {
                 true => "start them, or check the network",
                 false => "check that they reach all other members, and run the same release of Anabranch",
             };
-            format!("{WAITING}: {}; {help}", names.join(", "))
+            format!("it waits for nodes that share its fate: {}; {help}", names.join(", "))
         })
     }
 

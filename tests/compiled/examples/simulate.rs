@@ -32,7 +32,7 @@ fn main() {
             use anabranch_verifier::sim::End::*;
             ends[match call.end {
                 Ok(_) => 0,
-                Fail(_) => 1,
+                Refused(_) | NotSent(_) => 1,
                 Unknown(_) => 2,
                 Open => 3,
             }] += 1;

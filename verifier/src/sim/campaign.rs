@@ -252,7 +252,7 @@ impl Report {
         for call in &outcome.calls {
             match call.end {
                 End::Ok(_) => answered += 1,
-                End::Fail(_) => self.requests[1] += 1,
+                End::Refused(_) | End::NotSent(_) => self.requests[1] += 1,
                 End::Unknown(_) | End::Open => self.requests[2] += 1,
             }
         }

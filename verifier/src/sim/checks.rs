@@ -69,7 +69,7 @@ impl Check for AtomicCommit {
         for call in end.calls.iter().filter(|call| end.shapes.request(call.tag).name == self.request) {
             let outcome = match (&call.end, end.reply(call)) {
                 (End::Ok(_), Some(reply)) => usize::from(reply.first() != Some(&Value::Bool(true))),
-                (End::Fail(_), _) => 1,
+                (End::Refused(_) | End::NotSent(_), _) => 1,
                 _ => 2,
             };
             outcomes.entry(end.args(call).remove(0)).or_insert((call.client, [0; 3])).1[outcome] += 1;

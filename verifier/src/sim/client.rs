@@ -22,8 +22,10 @@ use std::time::Duration;
 pub enum End {
     /// The request got this response.
     Ok(Bytes),
-    /// The request was refused or never sent. It was not executed, and never will be.
-    Fail(String),
+    /// The protocol refused the request. It was not executed, and never will be.
+    Refused(String),
+    /// The request was never sent.
+    NotSent(String),
     /// The outcome is unknown.
     Unknown(String),
     /// The run ended first.
@@ -281,9 +283,9 @@ impl World<'_> {
             Ok(reply) => End::Ok(reply),
             Err(CallError::Refused(error)) => {
                 self.outcome.refused += 1;
-                End::Fail(self.shapes.refusal(call.tag, &error))
+                End::Refused(self.shapes.refusal(call.tag, &error))
             }
-            Err(CallError::NotSent(why)) => End::Fail(why),
+            Err(CallError::NotSent(why)) => End::NotSent(why),
             Err(CallError::Unknown(why)) => End::Unknown(why),
         };
         (call.ended_us, call.end) = (now, end);

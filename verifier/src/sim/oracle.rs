@@ -97,7 +97,7 @@ pub fn history(plan: &Plan, calls: &[Call], shapes: &Shapes) -> History {
         }
         match &call.end {
             CallEnd::Ok(bytes) => recorder.ok(client, at, single(shapes.reply(call.tag, bytes))),
-            CallEnd::Fail(why) => recorder.fail(client, at, why),
+            CallEnd::Refused(why) | CallEnd::NotSent(why) => recorder.fail(client, at, why),
             CallEnd::Unknown(why) => recorder.info(client, at, why),
             CallEnd::Open => {}
         }
@@ -362,7 +362,8 @@ impl<'p> Checks<'p> {
                 let waited =
                     call.ended_us - call.invoked_us.max(plan.calm_us).max(self.back_us).min(call.ended_us);
                 let hit = |at: &u64| (call.invoked_us..call.invoked_us + IN_FLIGHT_US).contains(at);
-                let ended = matches!(call.end, CallEnd::Unknown(_) | CallEnd::Fail(_));
+                let ended =
+                    matches!(call.end, CallEnd::Unknown(_) | CallEnd::Refused(_) | CallEnd::NotSent(_));
                 let request = self.shapes.request(call.tag);
                 let owed = self.answers.contains(&request.name);
                 owed && ended && waited >= plan.overdue_us(request.resend) && !self.cut_off_us.iter().any(hit)

@@ -581,7 +581,7 @@ impl World<'_> {
                 let text = shapes.texts(&shapes.request(call.tag).reply, &values).join(", ");
                 Answer::Ok { value: single(values), text }
             }
-            End::Fail(error) => Answer::Fail { error: error.clone() },
+            End::Refused(error) | End::NotSent(error) => Answer::Fail { error: error.clone() },
             End::Unknown(error) => Answer::Unknown { error: error.clone() },
             End::Open => return,
         };

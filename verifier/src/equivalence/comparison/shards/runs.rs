@@ -272,7 +272,7 @@ impl Pair {
             End::Ok(reply) => Response::Reply(
                 tester.shapes.reply(call.tag, reply).iter().map(|v| replaced(v, &mut rename)).collect(),
             ),
-            End::Fail(why) if why.starts_with("refused") => Response::Refusal(why.clone()),
+            End::Refused(why) => Response::Refusal(why.clone()),
             _ => Response::Missing,
         };
         let responses = calls.iter().map(&mut response).collect();
