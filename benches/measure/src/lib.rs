@@ -41,7 +41,7 @@ pub use sweep::{Gains, Sweep, gains};
 pub(crate) use workload::WorkloadError;
 pub use workload::{Shape, Share, Workload};
 pub use workload_file::WorkloadFile;
-pub(crate) use workload_file::WorkloadFileError;
+pub use workload_file::WorkloadFileError;
 
 use std::collections::BTreeMap;
 
