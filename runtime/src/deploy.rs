@@ -36,8 +36,11 @@ mod error;
 mod file;
 pub(crate) mod names;
 mod param;
+#[doc(hidden)]
+pub mod placement;
 mod running;
 mod secret;
+mod workers;
 
 pub use document::DeploymentFile;
 pub use error::{DeployError, DeployErrorKind, DeployErrors};
@@ -45,6 +48,7 @@ pub use file::{GatewaySettings, Installation, Publish, Resources};
 pub use param::{ParamError, parse_duration, parse_param};
 pub use running::Running;
 pub use secret::Secret;
+pub use workers::{NodeProcess, Workers};
 
 pub use crate::traces::TraceOptions;
 
@@ -70,6 +74,8 @@ pub struct Deployment {
     pub file: Option<PathBuf>,
     /// Roles, in the protocol's order.
     pub roles: Vec<RoleDeployment>,
+    /// If set, the nodes of a host share a process, and those with the same address share a thread.
+    pub workers: Option<Workers>,
     /// Explicitly set parameters; the others have their defaults. Durations are in milliseconds.
     pub params: BTreeMap<String, Value>,
     /// Whether durable tables are written to disk.
@@ -180,6 +186,7 @@ impl Deployment {
             protocol: protocol.name.to_string(),
             file: None,
             roles: protocol.roles.iter().zip(&all).map(role).collect(),
+            workers: None,
             params: BTreeMap::new(),
             durability: Durability::Off,
             data_dir: PathBuf::from("data"),
@@ -334,7 +341,8 @@ impl Deployment {
         let first = names.first()?;
         Some(format!(
             "{who} need all `addresses` in the deployment file, which has none for {}\n  \
-             help: give one for each node under `[roles.{first}]`, as in `addresses = [\"10.0.0.1:7000\"]`",
+             help: give one for each node under `[roles.{first}]`, as in `addresses = [\"10.0.0.1:7000\"]`, \
+             or let `anabranch place` write them",
             file::list(&names)
         ))
     }
@@ -413,9 +421,13 @@ impl Deployment {
     }
 
     /// The address at which an individually started node serves metrics and health checks over HTTP. The first node of
-    /// each host uses the port of [`Deployment::monitor`], and the others use the following ports.
+    /// each host uses the port of [`Deployment::monitor`], and the others use the following ports, unless they share its
+    /// process.
     pub(crate) fn monitor_address(&self, index: NodeIndex) -> Option<SocketAddr> {
         let (first, addresses) = (self.monitor?, self.addresses()?);
+        if self.workers.is_some() {
+            return Some(first);
+        }
         let host = addresses[index.0 as usize].ip();
         let before = addresses[..index.0 as usize].iter().filter(|address| address.ip() == host).count();
         Some(SocketAddr::new(first.ip(), first.port() + before as u16))

@@ -36,11 +36,17 @@ pub struct NodeStats {
     pub uptime_ms: u64,
     /// The clock that its rules see, in milliseconds since the Unix epoch.
     pub clock_ms: u64,
-    /// CPU time in user mode, of the process or, where several nodes share one, of the node's thread.
+    /// CPU time in user mode: of the whole process, or of the node's thread if it is embedded in another program.
     pub cpu_user_us: u64,
     /// CPU time in the kernel.
     pub cpu_system_us: u64,
-    /// The CPU time of the node's event loop while a measurement slowed it.
+    /// If the deployment has `workers`: the address of the node's worker. All nodes of its host report the same process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub worker: Option<std::net::SocketAddr>,
+    /// The CPU time of that worker's thread, for all its nodes.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub worker_cpu_us: u64,
+    /// The CPU time of the node's worker while a measurement slowed it.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_zero")]
     pub slowed_cpu_ns: u64,

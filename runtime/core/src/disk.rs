@@ -7,6 +7,9 @@ mod sim;
 
 pub use sim::{Crash, SimDisk};
 
+use crate::wal::journal::Entries;
+use std::sync::Arc;
+
 /// A data directory. Names are plain file names.
 ///
 /// An implementation must provide these semantics:
@@ -44,6 +47,10 @@ pub trait Disk: Send {
     /// A text that stays the same while a file exists, and that a copy of the file does not have. `None` if unknown.
     fn identity(&mut self, _name: &str) -> Option<String> {
         None
+    }
+    /// Reads the [journal](crate::wal::journal) that this directory names.
+    fn journal(&mut self, name: &str) -> Result<Arc<Entries>, DiskError> {
+        Err(DiskError { op: "read the journal", name: name.to_owned(), kind: DiskErrorKind::NotFound })
     }
     /// Another handle to the same directory, for another thread.
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError>;
@@ -85,12 +92,25 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
     fn identity(&mut self, name: &str) -> Option<String> {
         (**self).identity(name)
     }
+    fn journal(&mut self, name: &str) -> Result<Arc<Entries>, DiskError> {
+        (**self).journal(name)
+    }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         (**self).beside()
     }
     fn nonce(&mut self) -> u64 {
         (**self).nonce()
     }
+}
+
+/// Replaces a small file atomically and durably.
+pub fn replace_file<D: Disk>(disk: &mut D, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+    let new = format!("{name}.tmp");
+    disk.create(&new)?;
+    disk.write(&new, 0, bytes)?;
+    disk.sync(&new)?;
+    disk.rename(&new, name)?;
+    disk.sync_dir()
 }
 
 /// A failed disk operation.

@@ -44,6 +44,7 @@ pub mod directory;
 pub mod extent;
 pub mod frame;
 pub mod hello;
+pub mod mux;
 pub mod placement;
 pub mod points;
 pub mod stream;

@@ -6,6 +6,7 @@
 //! - `FIRST.log`: a segment, which is a header followed by records numbered consecutively from FIRST.
 //! - `LAST.snap`: the durable state after record LAST. Older snapshots, and segments without later records, are then
 //!   removed.
+//! - `journal`: while the node shares a [`journal`] with others, which may have its latest records.
 //!
 //! **Durability.** A record is durable (*stable* in identifiers) once an fsync that covers it has returned. Messages
 //! and replies that depend on it may leave only then. Each record stores how far the durable position lagged when it
@@ -55,6 +56,7 @@ mod contents;
 mod error;
 mod format;
 pub mod format2;
+pub mod journal;
 mod open;
 mod rebuild;
 mod snapshot;

@@ -9,6 +9,7 @@
 //! storage = "log://logs.toml"          # keeps nodes' state in that log service; `data_dir` then has copies
 //! events_dir = "events"                # optional: durable events as text, one file per node
 //! compatible = ["0123456789abcdef"]    # other versions that may connect during an upgrade
+//! workers = 16                         # a host's nodes share a process, with a thread for each of their ports
 //! tls = "tls"                          # certificates of `anabranch certify`; or `insecure = true`, or loopback only
 //! secret = "orders.secret"             # without TLS, what connections must prove; this is the default
 //!
@@ -22,6 +23,7 @@
 //! spare = 1                            # the last instance joins later, with `anabranch member add`
 //!
 //! [roles.ender]                        # optional: a part of `coordinator`, with the same instances
+//! weight = 40                          # with `workers`: a node's relative CPU time, for placement; default 1
 //! partitions = 5                       # per instance, if the role is partitioned; default 1
 //!
 //! [params]
@@ -51,7 +53,7 @@ pub use resources::Resources;
 
 use super::error::{DeployError, DeployErrorKind, DeployErrors};
 use super::param::{self, kind};
-use super::{Deployment, DeploymentFile, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions};
+use super::{Deployment, DeploymentFile, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions, Workers};
 use anabranch_core::node::{NodeIndex, Protocol};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -107,6 +109,7 @@ const KEYS: &[&str] = &[
     "tls",
     "secret",
     "insecure",
+    "workers",
     "roles",
     "params",
     "limits",
@@ -177,7 +180,9 @@ impl Parser<'_> {
         let params = self.params(top, protocol);
         let limits = self.limits(top);
         let syncs = self.syncs(top);
-        let monitor = self.monitor(top, roles.iter().map(|r| r.instances * r.partitions).sum());
+        let workers = self.workers(top);
+        let nodes = roles.iter().map(|r| r.instances * r.partitions).sum();
+        let monitor = self.monitor(top, if workers.is_some() { 1 } else { nodes });
         let compatible = self.compatible(top);
         let traces = self.traces(top, base);
         let deployment = Deployment {
@@ -185,6 +190,7 @@ impl Parser<'_> {
             protocol: protocol.name.to_string(),
             file: Some(path.to_path_buf()),
             roles,
+            workers,
             params,
             durability,
             data_dir: base.join(data_dir),
@@ -199,7 +205,9 @@ impl Parser<'_> {
             secret,
             insecure,
         };
-        self.duplicates(top, &deployment);
+        if !top.contains_key("workers") {
+            self.duplicates(top, &deployment);
+        }
         if self.errors.is_empty() {
             for message in deployment.check(protocol) {
                 let mention = |name: &str| message.find(&format!("`{name}`"));
@@ -351,7 +359,7 @@ impl Parser<'_> {
         self.known(
             table,
             "a role",
-            &["instances", "partitions", "addresses", "durability", "spare", "resources"],
+            &["instances", "partitions", "addresses", "durability", "spare", "weight", "resources"],
         );
         let all = [("group-commit", Durability::GroupCommit), ("speculative", Durability::Speculative)];
         role.durability = self.durability(table, &all);
@@ -399,6 +407,24 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses `workers`, and the `weight` of each role.
+    fn workers(&mut self, top: Table<'_>) -> Option<Workers> {
+        let mut positive = |key: &str, found: &Item, most: u64| {
+            let number = self.integer(found)?;
+            if !(1..=most).contains(&number) {
+                let help = Some(format!("write a number from 1 to {most}"));
+                self.error(found.span(), format!("`{key}` cannot be {number}"), help);
+            }
+            Some(number.clamp(1, most) as u32)
+        };
+        let roles = table_of(top, "roles").into_iter().flat_map(entries);
+        let weights = roles.filter_map(|(name, role)| {
+            Some((name.get().to_string(), positive("weight", role.as_table_like()?.get("weight")?, 1_000_000)?))
+        });
+        let weights = weights.collect();
+        Some(Workers { per_host: positive("workers", top.get("workers")?, 1024)?, weights })
+    }
+
     fn duplicates(&mut self, top: Table<'_>, deployment: &Deployment) {
         let mut seen: BTreeMap<SocketAddr, String> = BTreeMap::new();
         let layout = deployment.layout();
@@ -410,7 +436,7 @@ impl Parser<'_> {
                 let name = deployment.node_name(NodeIndex(layout.first(number as u16) + i as u32));
                 if let Some(other) = seen.insert(*address, name.clone()) {
                     let span = items.and_then(|a| a.get(i)).and_then(Value::span);
-                    let help = Some("give every node an address of its own".into());
+                    let help = Some("give every node an address of its own, or set `workers` to let them share a thread".into());
                     let address = deployment.written_address(*address);
                     self.error(span, format!("`{name}` has the same address as `{other}`: {address}"), help);
                 }

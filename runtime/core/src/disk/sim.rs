@@ -8,6 +8,7 @@
 
 use super::{Disk, DiskError, DiskErrorKind};
 use crate::data::StableHasher;
+use crate::wal::journal::Entries;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -47,6 +48,8 @@ struct State {
     ops: u64,
     syncs: u64,
     written: u64,
+    /// The last journal that the directory was attached to.
+    journal: Option<(String, SimDisk)>,
 }
 
 #[derive(Clone, Debug)]
@@ -86,6 +89,10 @@ impl SimDisk {
     /// Makes one file sync fail, after `after` successful ones.
     pub fn fail_sync(&self, after: u64, seed: u64) {
         self.lock().fails = Some((after, seed));
+    }
+    /// Makes `disk` the directory of the journal with this name, in place of any earlier journal.
+    pub fn set_journal(&self, name: &str, disk: SimDisk) {
+        self.lock().journal = Some((name.to_owned(), disk));
     }
     /// Operations so far, for choosing a crash point.
     pub fn ops(&self) -> u64 {
@@ -357,6 +364,13 @@ impl Disk for SimDisk {
         Ok(Box::new(self.clone()))
     }
     /// Derived from the operation count, so that runs are reproducible.
+    fn journal(&mut self, name: &str) -> Result<Arc<Entries>, DiskError> {
+        let failed = |kind| DiskError { op: "read the journal", name: name.to_owned(), kind };
+        let journal = self.lock().journal.clone().filter(|(known, _)| known == name);
+        let (_, mut disk) = journal.ok_or_else(|| failed(DiskErrorKind::NotFound))?;
+        let entries = Entries::read(&mut disk, name);
+        entries.map(Arc::new).map_err(|error| failed(DiskErrorKind::Other(error.to_string())))
+    }
     fn nonce(&mut self) -> u64 {
         let mut hasher = StableHasher::new(self.lock().ops);
         hasher.word(0x006e_6f6e_6365);

@@ -4,7 +4,7 @@
 
 use super::format::{self, Kind, NodeFile, SEGMENT, any_record, number, record, segment_name, snapshot_name};
 use super::write::write_node_file;
-use super::{Identity, Log, LogOptions, OpenError, SnapshotChunks};
+use super::{Identity, Log, LogOptions, OpenError, SnapshotChunks, journal};
 use crate::disk::{Disk, DiskError};
 use crate::link::points::{ALL_RECORDS, push_end};
 
@@ -49,7 +49,7 @@ struct Found {
     next: u64,
     /// The last record that is known to be durable.
     durable: u64,
-    /// The files that the snapshot makes obsolete.
+    /// The files that the snapshot and the new segment make obsolete.
     remove: Vec<String>,
 }
 
@@ -263,6 +263,13 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
         if torn {
             cut = Some(TornTail { file: file.clone(), offset: at as u64 });
         }
+    }
+    if names.iter().any(|name| name == journal::MARKER) {
+        let later = journal::recover(disk, node_file.incarnation, next)?;
+        tick = later.last().map_or(tick, |(tick, _)| *tick);
+        next += later.len() as u64;
+        records.extend(later);
+        remove.push(journal::MARKER.to_owned());
     }
     // Recomputed at each start, because the records in which the node reacted to the loss may be rolled back later.
     let replaced = node_file.replaced && snapshot.is_none() && super::rebuild::change_nothing(&records);

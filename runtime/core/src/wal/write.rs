@@ -2,7 +2,7 @@
 
 use super::format::{self, Kind, NodeFile, segment_name};
 use super::{Batch, Identity, LogError, Recovered, Snapshot};
-use crate::disk::{Disk, DiskError, DiskErrorKind};
+use crate::disk::{Disk, DiskError, DiskErrorKind, replace_file};
 use crate::link::points::{ALL_RECORDS, push_end};
 
 /// Size limits of WAL segments.
@@ -36,11 +36,11 @@ const NEW: &str = "segment.tmp";
 /// An open WAL. Apart from snapshots, it is the only writer of its data directory.
 #[derive(Debug)]
 pub struct Log<D> {
-    disk: D,
+    pub(super) disk: D,
     pub(super) identity: Identity,
     pub(super) options: LogOptions,
-    node_file: NodeFile,
-    nonce: u64,
+    pub(super) node_file: NodeFile,
+    pub(super) nonce: u64,
     segment: String,
     first: u64,
     size: u64,
@@ -63,11 +63,7 @@ pub(super) fn write_node_file<D: Disk>(
     identity: &Identity,
     node_file: &NodeFile,
 ) -> Result<(), DiskError> {
-    disk.create("node.tmp")?;
-    disk.write("node.tmp", 0, &format::node_file(identity, node_file))?;
-    disk.sync("node.tmp")?;
-    disk.rename("node.tmp", "node")?;
-    disk.sync_dir()
+    replace_file(disk, "node", &format::node_file(identity, node_file))
 }
 
 impl<D: Disk> Log<D> {
@@ -321,7 +317,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Runs `act`, unless an earlier operation has failed. The first error is permanent.
-    fn guard(&mut self, act: impl FnOnce(&mut Self) -> Result<(), DiskError>) -> Result<(), LogError> {
+    pub(super) fn guard(&mut self, act: impl FnOnce(&mut Self) -> Result<(), DiskError>) -> Result<(), LogError> {
         if let Some(error) = &self.failed {
             return Err(LogError::Disk(error.clone()));
         }
