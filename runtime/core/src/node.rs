@@ -58,7 +58,7 @@ pub struct NodePosition {
 }
 
 /// A node's dense index in a layout.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize)]
 pub struct NodeIndex(pub u32);
 
 impl Layout {
