@@ -9,7 +9,8 @@ mod program;
 mod routing;
 
 use crate::deploy::Deployment;
-use crate::wal::{End, Recovered, Wal, WalOptions};
+use crate::wal::journal::SharedJournal;
+use crate::wal::{End, OpenError, Recovered, Wal, WalOptions};
 use crate::wal::{in_use, read_note, summed, write_note};
 use anabranch_core::disk::Disk;
 use anabranch_core::link::extent::{Extent, PeerIncarnation};
@@ -26,6 +27,7 @@ pub(crate) use routing::{ROUTING, Sampler, Samples};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// File in a partition's data directory: the fingerprint of the program that last ran there.
@@ -70,7 +72,7 @@ pub(crate) struct Store {
     /// Whether nodes were numbered differently when this node last speculated.
     renumbered: bool,
     /// All node names, by node number. The numbers change when the deployment grows.
-    names: Vec<String>,
+    names: Arc<[String]>,
     /// The contents of [`MET`] at startup.
     met: BTreeMap<u32, PeerIncarnation>,
     /// The small files next to the WAL that must be preserved.
@@ -79,18 +81,21 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens a node's data directory. `wake` is called from another thread when records become durable.
+    /// Opens a node's data directory. `names` are those of all nodes. `wake` is called from another thread when records
+    /// become durable. `journal` is called once the directory is accepted.
     pub fn open(
         protocol: &dyn Protocol,
         deployment: &Deployment,
         position: NodePosition,
+        names: Arc<[String]>,
         wake: impl Fn() + Send + 'static,
+        journal: impl FnOnce(WalOptions) -> Result<Option<(Arc<SharedJournal>, usize)>, OpenError>,
     ) -> Result<Store, StoreError> {
         if deployment.data_dir.join(RESCALING).exists() {
             return Err(StoreError::Rescaling(deployment.data_dir.clone()));
         }
         let (mut disk, incarnation) = open_node_dir(protocol, deployment, position)?;
-        let (contested, names) = (deployment.storage.is_some(), deployment.node_names());
+        let contested = deployment.storage.is_some();
         let (before, fencing_coordinator) = (
             read_note(&mut disk, FENCING_COORDINATOR)?,
             deployment.fencing_coordinator_of(protocol, position),
@@ -127,7 +132,8 @@ impl Store {
         let identity = identity(protocol, deployment, position);
         let mut node_dir = disk.beside()?;
         in_use::renew(&mut node_dir, false)?;
-        let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;
+        let journal = if contested { None } else { journal(WalOptions { incarnation: 0, ..options })? };
+        let (recovered, wal) = Wal::open_shared(disk, &identity, options, Box::new(wake), journal)?;
         // All nodes of a machine share the node list, so a full disk under it must not stop them.
         if !contested && let Err(error) = draw_origin(&mut node_dir, &deployment.data_dir, &identity.node) {
             tracing::warn!(node = %identity.node, "this start could not be recorded in the file `nodes`: {error}");
@@ -296,8 +302,8 @@ impl Store {
     /// Records the current node numbering. This is the last step of a start, so that the change can be reverted after a
     /// rejected start.
     pub(crate) fn keep_numbers(&mut self, speculates: bool) -> Result<(), StoreError> {
-        let names = self.names.join("\n");
-        if speculates && self.notes.get(NUMBERS) != Some(&names) {
+        let names = speculates.then(|| self.names.join("\n"));
+        if let Some(names) = names.filter(|names| self.notes.get(NUMBERS) != Some(names)) {
             // The WAL thread only warns if it cannot write a file, and without this file the next start may be
             // rejected.
             if !self.contested {
@@ -322,6 +328,11 @@ impl Store {
         self.wal.sync();
     }
 
+    /// See [`Wal::tend`].
+    pub fn tend(&mut self) {
+        self.wal.tend();
+    }
+
     /// The number of the last durable record.
     pub fn durable(&mut self) -> Result<u64, StoreError> {
         Ok(self.wal.poll()?)
@@ -344,7 +355,7 @@ impl Store {
     }
 
     /// Sets the file that receives the node's durable events. It is fsynced before a snapshot replaces their records.
-    pub(crate) fn sync_before_snapshots(&mut self, event_file: std::sync::Arc<File>) {
+    pub(crate) fn sync_before_snapshots(&mut self, event_file: Arc<File>) {
         self.wal.sync_before_snapshots(event_file);
     }
 

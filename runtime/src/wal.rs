@@ -3,9 +3,13 @@
 //! The node appends one record per tick, and continues. The WAL thread writes and fsyncs all records that have
 //! accumulated (group commit), and reports the last durable one. At most one fsync is in flight, so a slower disk gets
 //! larger groups. Snapshots are written on another thread, and never delay a group.
+//!
+//! The nodes of a worker get their fsyncs from a shared [`journal`] instead, and write their own WALs behind it.
 
 mod fs;
 pub(crate) mod in_use;
+pub(crate) mod journal;
+mod server;
 mod unlocked;
 
 pub use anabranch_core::wal::{Identity, LogError, OpenError, Recovered, TornTail};
@@ -14,14 +18,15 @@ pub(crate) use fs::{LOCK, fault};
 pub(crate) use unlocked::Unlocked;
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
-use anabranch_core::wal::{Batch, Log, LogOptions, Snapshot};
+use anabranch_core::wal::{Batch, Log, LogOptions};
+use journal::SharedJournal;
+use server::{Job, Jobs, Member, News, Server};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, TryRecvError};
 use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Called by the WAL thread when [`Wal::poll`] has something to report.
@@ -35,8 +40,8 @@ const GROUP_BYTES: usize = 512 << 10;
 /// How long dropping a WAL waits for its disk. A hung disk must not keep the process alive.
 const DROP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often an idle WAL checks that its directory still exists.
-const CHECK: Duration = Duration::from_secs(1);
+/// A WAL that shares a journal, and has no new records, checks its directory at one in this many calls of [`Wal::tend`].
+const IDLE_CHECKS: u32 = 10;
 
 /// Options of a [`Wal`].
 #[derive(Clone, Copy, Default)]
@@ -71,9 +76,11 @@ pub struct Wal {
     /// Records that are not yet in a group.
     batch: Batch,
     spare: Option<Batch>,
-    jobs: Sender<Job>,
+    jobs: Jobs,
     news: Receiver<News>,
-    thread: Option<JoinHandle<()>>,
+    member: Option<Member>,
+    /// The last record at the last check of the directory, and the calls of [`Wal::tend`] since.
+    checked: (u64, u32),
     /// The group in flight: its start time and its size in bytes.
     in_flight: Option<(Instant, usize)>,
     snapshotting: bool,
@@ -81,6 +88,7 @@ pub struct Wal {
     due: Option<(u64, u64, Image)>,
     /// See [`Wal::sync_before_snapshots`].
     event_file: Option<Arc<File>>,
+    /// The last record that is durable in this WAL itself.
     durable: u64,
     /// Records up to this one are written as soon as the disk is free.
     requested: u64,
@@ -90,26 +98,6 @@ pub struct Wal {
     last_image: u64,
     no_snapshot: Option<DiskError>,
     stats: WalStats,
-}
-
-enum Job {
-    Group(Batch),
-    Snapshot {
-        record: u64,
-        tick: u64,
-        image: Image,
-        event_file: Option<Arc<File>>,
-    },
-    /// From the snapshot thread: the snapshot's length, if it was written.
-    Written(Snapshot, Result<u64, DiskError>),
-    /// From the snapshot thread: the fsync of the event file failed. A retry would succeed without the lost events, so
-    /// the node exits, and delivers them again after its restart.
-    EventsUnsynced(DiskError),
-    Note {
-        name: &'static str,
-        text: String,
-    },
-    End(End),
 }
 
 /// How a WAL is closed.
@@ -128,13 +116,6 @@ pub enum End {
 /// Produces a snapshot's bytes in chunks, on the snapshot thread.
 type Image = Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>;
 
-enum News {
-    Group { batch: Batch, durable: Result<u64, LogError>, took: Duration },
-    Snapshot(Result<u64, DiskError>),
-    Failed(LogError),
-    Closed(Result<(), LogError>),
-}
-
 impl Wal {
     /// Opens or creates a node's WAL. The new incarnation is durable when this returns. `waker` is called from another
     /// thread when [`Wal::poll`] has something to report.
@@ -144,19 +125,40 @@ impl Wal {
         options: WalOptions,
         waker: Waker,
     ) -> Result<(Recovered, Wal), OpenError> {
-        let (recovered, log) = Log::open_from(disk, identity, options.log, options.incarnation)?;
+        Wal::open_shared(disk, identity, options, waker, None)
+    }
+
+    /// Like [`Wal::open`]. With a journal, and the number by which it wakes this node, records become durable there.
+    pub(crate) fn open_shared(
+        disk: Box<dyn Disk>,
+        identity: &Identity,
+        options: WalOptions,
+        waker: Waker,
+        journal: Option<(Arc<SharedJournal>, usize)>,
+    ) -> Result<(Recovered, Wal), OpenError> {
+        let (recovered, mut log) = Log::open_from(disk, identity, options.log, options.incarnation)?;
         let (batch, durable) = (log.batch(), log.durable());
         let restored: usize = recovered.records.iter().map(|(_, body)| body.len() + 32).sum();
-        let ((jobs, queue), (report, news)) = (channel(), channel());
-        let server = Server { log, jobs: jobs.clone(), report, waker, snapshot: None, delay: options.delay };
-        let thread = std::thread::Builder::new().name("log".into()).spawn(move || server.serve(&queue));
-        let thread = thread.map_err(|error| fs::fault("start", "the log's thread", &error))?;
+        let mut member = None;
+        if let Some((journal, owner)) = journal {
+            let token = journal.lock().join(owner, durable);
+            if let Err(LogError::Disk(error)) = log.attach(&journal.name, token) {
+                journal.lock().leave(token);
+                return Err(error.into());
+            }
+            member = Some((journal, token));
+        }
+        let (jobs, news) = Server::start(log, member.clone(), waker, options.delay);
+        if member.is_none() && !jobs.give(Job::Check { has_written: false }) {
+            return Err(fs::fault("start", "the WAL's thread", &io::ErrorKind::OutOfMemory.into()).into());
+        }
         let wal = Wal {
             batch,
             spare: None,
             jobs,
             news,
-            thread: Some(thread),
+            member,
+            checked: (durable, 0),
             in_flight: None,
             snapshotting: false,
             due: None,
@@ -182,8 +184,11 @@ impl Wal {
         self.stats.records += 1;
         self.stats.bytes += bytes;
         self.since_snapshot += bytes;
+        if let Some((journal, token)) = &self.member {
+            journal.lock().members.append(*token, record, &self.batch.bytes()[before..]);
+        }
         if self.batch.bytes().len() >= GROUP_BYTES {
-            self.sync();
+            self.write(record);
         }
         record
     }
@@ -196,19 +201,41 @@ impl Wal {
 
     /// The number of bytes that are appended but not yet durable.
     pub fn unsynced_bytes(&self) -> usize {
-        self.batch.bytes().len() + self.in_flight.map_or(0, |(_, bytes)| bytes)
+        let own = self.batch.bytes().len() + self.in_flight.map_or(0, |(_, bytes)| bytes);
+        let Some((journal, token)) = &self.member else { return own };
+        // Its own WAL lags by two groups unless the disk is too slow.
+        journal.lock().members.unsynced_bytes(*token).max(own.saturating_sub(2 * GROUP_BYTES))
     }
 
     /// How long the write in flight has taken so far.
     pub(crate) fn busy_for(&self) -> Duration {
-        self.in_flight.map_or(Duration::ZERO, |(since, _)| since.elapsed())
+        let own = self.in_flight.map_or(Duration::ZERO, |(since, _)| since.elapsed());
+        self.member.as_ref().map_or(own, |(journal, _)| own.max(journal.lock().busy_for()))
     }
 
     /// Starts writing the appended records. If the disk is busy, [`Wal::poll`] starts the write once it is free.
     /// Records that are appended later may join that write, or else need another call.
     pub fn sync(&mut self) {
-        self.requested = self.last();
+        match &self.member {
+            Some((journal, token)) => journal.lock().members.sync(*token),
+            None => self.write(self.last()),
+        }
+    }
+
+    /// Starts writing to this WAL itself, unless it has `record`.
+    fn write(&mut self, record: u64) {
+        self.requested = self.requested.max(record);
         self.begin_group();
+    }
+
+    /// Must be called every second. A WAL that shares a journal has no thread that would look after its directory.
+    pub(crate) fn tend(&mut self) {
+        self.checked.1 += 1;
+        let has_written = self.checked.0 < self.last();
+        if self.member.is_some() && (has_written || self.checked.1 >= IDLE_CHECKS) {
+            self.checked = (self.last(), 0);
+            self.give(Job::Check { has_written });
+        }
     }
 
     /// Queues the write of a small file next to the WAL.
@@ -227,7 +254,7 @@ impl Wal {
     }
 
     fn give(&mut self, job: Job) {
-        if self.jobs.send(job).is_err() {
+        if !self.jobs.give(job) {
             self.failed = Some(LogError::Failed);
         }
     }
@@ -240,6 +267,9 @@ impl Wal {
                 match durable {
                     Ok(durable) => self.durable = durable,
                     Err(error) => self.failed = Some(error),
+                }
+                if let Some((journal, token)) = &self.member {
+                    journal.lock().members.written(*token, self.durable);
                 }
                 self.begin_group();
                 self.begin_snapshot();
@@ -266,16 +296,22 @@ impl Wal {
                 }
             }
         }
-        match &self.failed {
-            Some(error) => Err(error.clone()),
-            None => Ok(self.durable),
+        if let Some(error) = &self.failed {
+            return Err(error.clone());
         }
+        let Some((journal, token)) = &self.member else { return Ok(self.durable) };
+        let state = journal.lock();
+        let (must_write, durable) = (state.members.must_write(*token), state.members.durable(*token));
+        let result = state.failed.clone().map_or(Ok(durable), Err);
+        drop(state);
+        self.write(must_write);
+        result
     }
 
-    /// Waits until all appended records are durable.
+    /// Waits until all appended records are durable in this WAL itself.
     pub fn flush(&mut self) -> Result<(), LogError> {
-        self.sync();
-        while self.poll()? < self.last() {
+        self.write(self.last());
+        while self.poll().map(|_| self.durable)? < self.last() {
             let news = self.news.recv().map_err(|_| LogError::Failed)?;
             self.hear(news);
         }
@@ -323,6 +359,9 @@ impl Wal {
         (self.since_snapshot, self.snapshotting) = (0, true);
         self.stats.snapshots += 1;
         self.due = Some((record, tick, image));
+        if self.member.is_some() {
+            self.write(record);
+        }
         self.begin_snapshot();
     }
 
@@ -345,171 +384,29 @@ impl Wal {
 
     /// Closes the WAL as `end` specifies, after any write in flight.
     pub fn end(mut self, end: End) -> Result<(), LogError> {
-        self.give(Job::End(end));
-        loop {
-            match self.news.recv().map_err(|_| LogError::Failed)? {
-                News::Closed(closed) => return closed,
-                news => self.hear(news),
-            }
+        self.begin_end(end);
+        self.news
+            .iter()
+            .find_map(|news| if let News::Closed(closed) = news { Some(closed) } else { None })
+            .unwrap_or(Err(LogError::Failed))
+    }
+
+    fn begin_end(&mut self, end: End) {
+        // The journal goes on without this node, so the WAL needs all that it has there.
+        if self.member.take().is_some() {
+            let rest = self.batch.take(None);
+            self.give(Job::Group(rest));
         }
+        self.give(Job::End(end));
     }
 }
 
 /// Without [`Wal::close`], this acts like a crash: the thread exits after the group that it is writing.
 impl Drop for Wal {
     fn drop(&mut self) {
-        let _ = self.jobs.send(Job::End(End::Abrupt));
+        self.begin_end(End::Abrupt);
         let until = Instant::now() + DROP_TIMEOUT;
-        loop {
-            match self.news.recv_timeout(until.saturating_duration_since(Instant::now())) {
-                Ok(_) => {}
-                Err(RecvTimeoutError::Timeout) => return,
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
-        }
-        let _ = self.thread.take().map(JoinHandle::join);
-    }
-}
-
-/// The WAL thread.
-struct Server {
-    log: Log<Box<dyn Disk>>,
-    /// For the snapshot thread to report its result.
-    jobs: Sender<Job>,
-    report: Sender<News>,
-    waker: Waker,
-    snapshot: Option<JoinHandle<()>>,
-    delay: Duration,
-}
-
-impl Server {
-    fn serve(mut self, queue: &Receiver<Job>) {
-        let mut renewed = Instant::now();
-        loop {
-            // This thread holds a sender, so the only possible error is a timeout.
-            let Ok(job) = queue.recv_timeout(CHECK) else {
-                if let Err(error) = self.log.check() {
-                    self.report_news(News::Failed(error));
-                }
-                continue;
-            };
-            match job {
-                Job::Group(batch) => {
-                    let (begun, segment) = (Instant::now(), self.log.first());
-                    let durable = self.log.commit(&batch);
-                    if !self.delay.is_zero() {
-                        std::thread::sleep(self.delay);
-                    }
-                    if crate::slow::is_slowed() {
-                        std::thread::sleep(crate::slow::delay(begun.elapsed()));
-                    }
-                    self.report_news(News::Group { batch, durable, took: begun.elapsed() });
-                    // Mark after reporting, since no output waits for the mark.
-                    self.log.mark();
-                    if self.log.first() != segment || begun >= renewed + in_use::RENEWAL {
-                        renewed = begun;
-                        if let Err(error) = self.log.beside().and_then(|mut disk| in_use::refresh(&mut disk))
-                        {
-                            tracing::warn!("the file `{}` stays as it was: {error}", in_use::FILE);
-                        }
-                    }
-                }
-                Job::Snapshot { record, tick, image, event_file } => {
-                    let snapshot = self.log.begin_snapshot(record, tick);
-                    let started = self
-                        .log
-                        .beside()
-                        .and_then(|disk| write_beside(disk, snapshot, image, event_file, self.jobs.clone()));
-                    match started {
-                        Ok(thread) => self.snapshot = Some(thread),
-                        Err(error) => self.written(Err(error)),
-                    }
-                }
-                Job::Written(snapshot, written) => {
-                    if written.is_ok() {
-                        self.log.end_snapshot(snapshot);
-                    }
-                    self.written(written);
-                }
-                Job::EventsUnsynced(error) => self.report_news(News::Failed(error.into())),
-                Job::Note { name, text } => {
-                    if let Err(error) =
-                        self.log.beside().and_then(|mut disk| write_note(&mut disk, name, &text))
-                    {
-                        tracing::warn!("the file `{name}` stays as it was: {error}");
-                    }
-                }
-                Job::End(end) => {
-                    // Release the directory only after the snapshot thread has stopped writing.
-                    let _ = self.snapshot.take().map(JoinHandle::join);
-                    let Server { mut log, report, waker, .. } = self;
-                    if end == End::Abrupt {
-                        return;
-                    }
-                    let ended = log.beside().map_err(LogError::from).and_then(|mut disk| {
-                        match end {
-                            End::At(record) => {
-                                return in_use::renew(&mut disk, false).map(|()| log.end_at(record))?;
-                            }
-                            End::Settled(record) => log.settle(record)?,
-                            End::Abrupt | End::Orderly => {}
-                        }
-                        log.close()?;
-                        Ok(in_use::release(&mut disk)?)
-                    });
-                    if report.send(News::Closed(ended)).is_ok() {
-                        waker();
-                    }
-                    return;
-                }
-            }
-        }
-    }
-
-    fn written(&mut self, written: Result<u64, DiskError>) {
-        if let Err(error) = &written {
-            tracing::warn!("the snapshot failed, so the WAL keeps growing: {error}");
-        }
-        self.report_news(News::Snapshot(written));
-    }
-
-    fn report_news(&self, news: News) {
-        if self.report.send(news).is_ok() {
-            (self.waker)();
-        }
-    }
-}
-
-fn write_beside(
-    mut disk: Box<dyn Disk>,
-    snapshot: Snapshot,
-    image: Image,
-    event_file: Option<Arc<File>>,
-    jobs: Sender<Job>,
-) -> Result<JoinHandle<()>, DiskError> {
-    let write = move || {
-        let done = match event_file.map_or(Ok(()), |file| sync_linked(&file)) {
-            Ok(()) => {
-                let written = snapshot.write(&mut disk, image);
-                Job::Written(snapshot, written)
-            }
-            Err(error) => Job::EventsUnsynced(fs::fault("sync its file in", "events_dir", &error)),
-        };
-        // The handle holds the directory's lock.
-        drop(disk);
-        let _ = jobs.send(done);
-    };
-    let thread = std::thread::Builder::new().name("snapshot".into()).spawn(write);
-    thread.map_err(|error| fs::fault("start", "the snapshot's thread", &error))
-}
-
-/// Fsyncs a file. Fails if the file has been deleted.
-fn sync_linked(file: &File) -> io::Result<()> {
-    match file.metadata()?.nlink() {
-        0 => Err(io::Error::other(
-            "it was removed; a start writes the rows since the last snapshot to a new one",
-        )),
-        _ => file.sync_data(),
+        while self.news.recv_timeout(until.saturating_duration_since(Instant::now())).is_ok() {}
     }
 }
 
@@ -523,12 +420,7 @@ pub(crate) fn read_note(disk: &mut Box<dyn Disk>, name: &str) -> Result<Option<S
 
 /// Atomically writes a small file next to the WAL.
 pub(crate) fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Result<(), DiskError> {
-    let new = format!("{name}.tmp");
-    disk.create(&new)?;
-    disk.write(&new, 0, text.as_bytes())?;
-    disk.sync(&new)?;
-    disk.rename(&new, name)?;
-    disk.sync_dir()
+    anabranch_core::disk::replace_file(disk, name, text.as_bytes())
 }
 
 /// Atomically and durably writes a file that belongs to no WAL.

@@ -2,6 +2,7 @@
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::machine::PIECE;
+use anabranch_core::wal::journal::Entries;
 use nix::dir::{Dir, Type};
 use nix::fcntl::{OFlag, openat, renameat};
 use nix::sys::stat::Mode;
@@ -268,6 +269,9 @@ impl Disk for FsDisk {
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         self.data_dir.0.sync_all().map_err(|error| fault("sync", "the data directory", &error))
+    }
+    fn journal(&mut self, name: &str) -> Result<Arc<Entries>, DiskError> {
+        super::journal::read(&self.path, name, false)
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         let (path, data_dir, lock) = (self.path.clone(), self.data_dir.clone(), self.lock.clone());

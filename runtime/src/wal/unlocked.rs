@@ -2,8 +2,10 @@
 
 use super::fault;
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
+use anabranch_core::wal::journal::Entries;
 use anabranch_core::wal::{self, Identity, OpenError, Recovered};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::{fs, io};
 
 /// A read-only view of a data directory that a running node may hold.
@@ -50,6 +52,9 @@ impl Disk for Unlocked {
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         self.refuse("sync")
+    }
+    fn journal(&mut self, name: &str) -> Result<Arc<Entries>, DiskError> {
+        super::journal::read(&self.0, name, true)
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         Ok(Box::new(Unlocked(self.0.clone())))

@@ -339,7 +339,8 @@ mod tests {
 
     /// Moves the output of one end to the other, in pieces of `step` bytes, and returns the events there.
     fn carry(from: &Mux, to: &Mux, step: usize) -> Vec<Event> {
-        let piece = |bytes: &[u8]| to.receive(&bytes[..step.min(bytes.len())]).map(|()| step.min(bytes.len()));
+        let piece =
+            |bytes: &[u8]| to.receive(&bytes[..step.min(bytes.len())]).map(|()| step.min(bytes.len()));
         while !from.send(piece).unwrap() {}
         let mut events = Vec::new();
         to.events(&mut events);

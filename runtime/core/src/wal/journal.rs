@@ -241,7 +241,8 @@ pub(super) fn recover<D: Disk>(
     let entries = disk.journal(&marker.journal)?;
     let (mut bytes, mut records) = (entries.0.get(&marker.token).map_or(&[][..], Vec::as_slice), Vec::new());
     while !bytes.is_empty() {
-        let record = format::record(marker.nonce, bytes).ok_or_else(|| corrupt("it names another journal"))?;
+        let record =
+            format::record(marker.nonce, bytes).ok_or_else(|| corrupt("it names another journal"))?;
         bytes = &bytes[format::RECORD + record.body.len()..];
         match record.index.cmp(&(next + records.len() as u64)) {
             std::cmp::Ordering::Less => {}

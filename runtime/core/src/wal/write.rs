@@ -317,7 +317,10 @@ impl<D: Disk> Log<D> {
     }
 
     /// Runs `act`, unless an earlier operation has failed. The first error is permanent.
-    pub(super) fn guard(&mut self, act: impl FnOnce(&mut Self) -> Result<(), DiskError>) -> Result<(), LogError> {
+    pub(super) fn guard(
+        &mut self,
+        act: impl FnOnce(&mut Self) -> Result<(), DiskError>,
+    ) -> Result<(), LogError> {
         if let Some(error) = &self.failed {
             return Err(LogError::Disk(error.clone()));
         }
