@@ -3,7 +3,7 @@
 use crate::Protocols;
 use crate::exit::{OrUsage, Result, usage};
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::{Deployment, DeploymentFile, Installation};
+use anabranch::deploy::{Deployment, DeploymentFile, Installation, NodeProcess};
 use anyhow::{Context, bail};
 use std::fs::{File, TryLockError};
 use std::os::unix::process::CommandExt;
@@ -114,6 +114,22 @@ fn protocol_of(file: &DeploymentFile, protocols: &Protocols) -> Result<&'static 
             [] => Err(usage("this program has no protocols")),
         },
     }
+}
+
+/// The process that `name` means: a host of a deployment with `workers`, or a node.
+pub(crate) fn process(protocol: &dyn Protocol, deployment: &Deployment, name: &str) -> Result<NodeProcess> {
+    let mut all = deployment.processes(protocol);
+    if let Some(found) = all.iter().position(|process| process.name == name.trim_matches(['[', ']'])) {
+        return Ok(all.swap_remove(found));
+    }
+    if deployment.workers.is_some() && deployment.find_node(name).is_none() {
+        let hosts = Vec::from_iter(all.iter().map(|process| &*process.name)).join(", ");
+        return Err(usage(format!(
+            "there is no host or node `{name}`\n  help: the hosts in `addresses` are {hosts}"
+        )));
+    }
+    let node = nodes(deployment, Some(name))?[0];
+    Ok(all.into_iter().find(|process| process.nodes().contains(&node)).expect("each node has a process"))
 }
 
 /// The node called `name`, or all nodes if `name` is `None`.

@@ -1,9 +1,7 @@
-//! The driver: a node's event loop, which connects a [host](anabranch_core::host) to TCP.
+//! The driver: connects one incarnation's [host](anabranch_core::host) to sockets, files and the application.
 //!
-//! Each round polls the network once, then runs the host. One thread does all of this, without locks or tasks, because
-//! at low load each extra wake-up costs more than the tick.
-//!
-//! The host decides how a node behaves towards its peers, `store` keeps the WAL, and `launch` manages processes.
+//! The host decides how a node behaves towards its peers, `data_dir` keeps the WAL, and a [worker](crate::worker) runs
+//! the rounds.
 
 mod tools;
 
@@ -11,35 +9,32 @@ use crate::calls::Calling;
 use crate::data_dir::{DIVERGED, ROUTING, Sampler, Store, StoreError};
 use crate::deploy::directory::{DirectoryFile, move_to};
 use crate::deploy::names::Names;
-use crate::linger::Linger;
+use crate::metrics::Usage;
 use crate::monitor::Board;
 use crate::observe::Subscription;
 use crate::rescale::drain::Drain;
 use crate::slow;
 use crate::traces::{self, Traces};
-use crate::transport::Tcp;
 use crate::transport::channel::{Channel, Security};
+use crate::transport::{Socket, Tcp};
+use crate::worker::{self, Inbox, Station};
 use anabranch_core::data::Schema;
 use anabranch_core::host::{self, Config, Environment, GroupPolicy, Host};
 use anabranch_core::link::directory::Directory;
 use anabranch_core::link::extent::PeerIncarnation;
 use anabranch_core::link::placement::Placement;
 use anabranch_core::node::{Batch, Broken, Layout, Node, NodeIndex, NodePosition, Protocol};
-use mio::net::TcpListener;
-use mio::{Events, Interest, Poll, Registry, Token, Waker};
+use mio::Interest;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
-const LISTENER: Token = Token(usize::MAX);
-const WAKER: Token = Token(usize::MAX - 1);
-/// The delay before `accept` is retried after an error.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
-/// The delay before `accept` is retried when the host has no room for a connection.
-const ROOM_AGAIN: Duration = Duration::from_millis(4);
+/// With fewer rows, a snapshot is too brief to delay the other nodes of a worker.
+const MANY_ROWS: usize = 10_000;
 
 /// Why a node exited.
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +71,21 @@ pub enum Exit {
     Io(#[from] io::Error),
 }
 
+impl Exit {
+    /// Whether the node was removed, or moved to another address.
+    pub(crate) fn has_left(&self) -> bool {
+        matches!(self, Exit::Superseded { by } if by == host::DEPLOYMENT)
+    }
+
+    /// The exit of a node whose code has panicked.
+    pub(crate) fn panicked(panic: &(dyn std::any::Any + Send)) -> Exit {
+        let reason = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        Exit::Broken(Broken {
+            message: format!("a function panicked: {}", reason.unwrap_or("it did not say why")),
+        })
+    }
+}
+
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -110,20 +120,26 @@ impl From<host::Exit<Exit>> for Exit {
     }
 }
 
-/// A handle with which other threads control a running driver.
+/// A handle with which other threads control one incarnation.
 #[derive(Clone)]
 pub(crate) struct Remote {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    waker: Waker,
+    inbox: Arc<Inbox>,
+    slot: usize,
     stop: AtomicBool,
     abort: AtomicBool,
     ready: AtomicBool,
 }
 
 impl Remote {
+    /// A handle for the next incarnation of a worker's node.
+    pub fn new(inbox: Arc<Inbox>, slot: usize) -> Remote {
+        let [stop, abort, ready] = Default::default();
+        Remote { shared: Arc::new(Shared { inbox, slot, stop, abort, ready }) }
+    }
     /// Requests a graceful shutdown.
     pub fn stop(&self) {
         self.shared.stop.store(true, Ordering::Release);
@@ -134,10 +150,9 @@ impl Remote {
         self.shared.abort.store(true, Ordering::Release);
         self.wake();
     }
-    /// Wakes the event loop.
+    /// Makes the worker run a round of the node.
     pub fn wake(&self) {
-        // Waking fails only if the loop has exited.
-        let _ = self.shared.waker.wake();
+        self.shared.inbox.wake(self.shared.slot);
     }
     /// Whether the node has connected to all its peers.
     pub fn ready(&self) -> bool {
@@ -147,9 +162,12 @@ impl Remote {
 
 /// The host's environment: sockets, files, and the application.
 struct World {
-    registry: Registry,
+    worker: Arc<Station>,
+    /// The worker's number for the node, and the node's address at its start.
+    slot: usize,
+    address: SocketAddr,
     layout: Arc<Layout>,
-    addresses: Vec<SocketAddr>,
+    addresses: Arc<[SocketAddr]>,
     names: Names,
     /// The file that persists the membership, if any.
     directory: Option<DirectoryFile>,
@@ -160,21 +178,45 @@ struct World {
     calling: Option<Calling>,
 }
 
+impl World {
+    fn register(&self, socket: &mut Tcp, link: usize) -> io::Result<()> {
+        let token = worker::token(self.slot, link);
+        self.worker.network.registry.register(&mut socket.0, token, Interest::READABLE | Interest::WRITABLE)
+    }
+}
+
 impl Environment for World {
-    type Sock = Channel<Tcp>;
+    type Sock = Channel<Socket>;
     type Error = Exit;
 
-    fn dial(&mut self, node: u32, link: usize) -> io::Result<Channel<Tcp>> {
-        let address = self.names.next(self.addresses[node as usize])?;
-        let mut socket = mio::net::TcpStream::connect(address)?;
-        self.registry.register(&mut socket, Token(link), Interest::READABLE | Interest::WRITABLE)?;
-        self.security.dialled(Tcp(socket), node, address)
+    fn dial(&mut self, node: u32, link: usize) -> io::Result<Channel<Socket>> {
+        let (given, network) = (self.addresses[node as usize], &self.worker.network);
+        let (socket, address) = match &network.trunks {
+            Some(trunks) if given == network.address => {
+                let channel = trunks.open_local(node, (self.slot as u32, link));
+                return Ok(Channel::local(Socket::Shared(channel)));
+            }
+            Some(trunks) => {
+                let address = self.names.next(given)?;
+                let channel = trunks.open(self.address, address, node, (self.slot as u32, link))?;
+                (Socket::Shared(channel), address)
+            }
+            None => {
+                let address = self.names.next(given)?;
+                let mut socket = Tcp(mio::net::TcpStream::connect(address)?);
+                self.register(&mut socket, link)?;
+                (Socket::Own(socket, None), address)
+            }
+        };
+        self.security.dialled(socket, node, address)
     }
-    fn hang_up(&mut self, mut channel: Channel<Tcp>) {
-        let _ = self.registry.deregister(&mut channel.socket.0);
+    fn hang_up(&mut self, mut channel: Channel<Socket>) {
+        if let Socket::Own(socket, _) = &mut channel.socket {
+            let _ = self.worker.network.registry.deregister(&mut socket.0);
+        }
     }
     fn moved(&mut self, directory: &Directory) -> Result<(), Exit> {
-        move_to(directory, &mut self.addresses);
+        move_to(directory, Arc::make_mut(&mut self.addresses));
         match &self.directory {
             Some(file) => Ok(file.keep(directory)?),
             None => Ok(()),
@@ -245,7 +287,7 @@ pub(crate) struct Setting {
     pub protocol: Arc<dyn Protocol>,
     pub position: NodePosition,
     pub layout: Arc<Layout>,
-    pub addresses: Vec<SocketAddr>,
+    pub addresses: Arc<[SocketAddr]>,
     pub names: Names,
     /// Present if a rescale must drain the node.
     pub drain: Option<Drain>,
@@ -253,33 +295,47 @@ pub(crate) struct Setting {
     pub directory: Option<DirectoryFile>,
     pub(crate) security: Security,
     /// Whether CPU time is the thread's or the process's.
-    pub(crate) shares_process: bool,
-    /// The store that the node was recovered from, if it is durable. Its waker must wake this event loop.
+    pub(crate) is_embedded: bool,
+    pub worker: Arc<Station>,
+    /// The store and the calls must wake the node through this.
+    pub remote: Remote,
+    /// The store that the node was recovered from, if it is durable.
     pub store: Option<Store>,
     pub sampler: Sampler,
     /// The receiver of durable events.
     pub(crate) subscription: Option<Subscription>,
     /// The receiver of trace spans.
     pub traces: Option<Traces>,
-    /// Runs the node's calls, if it has any. Its waker must wake this event loop.
+    /// Runs the node's calls, if it has any.
     pub calling: Option<Calling>,
 }
 
+/// What a round leads to.
+pub(crate) enum Next {
+    /// The next round is due at this time of the worker's clock, unless input arrives.
+    At(Duration),
+    /// The driver must be [finished](Driver::finish).
+    End(Result<(), Exit>),
+}
+
+/// What a node expects so soon that its worker should not sleep.
+#[derive(Clone, Copy)]
+pub(crate) enum Awaited {
+    Call,
+    Disk,
+}
+
+/// All times in its methods are those of the worker's clock.
 pub(crate) struct Driver {
     host: Host<World>,
-    poll: Poll,
-    /// Busy-waiting state, for call results and for the disk.
-    for_calls: Linger,
-    for_disk: Linger,
-    listener: TcpListener,
-    /// When to retry a failed `accept`.
-    accept_at: Option<Duration>,
-    shared: Arc<Shared>,
+    remote: Remote,
     drain: Option<Drain>,
     sampler: Sampler,
     board: Option<Arc<Board>>,
     publish_at: Duration,
-    clock: slow::Clock,
+    tend_at: Duration,
+    /// The time at which the host's clock read zero, by the worker's clock and in milliseconds since the Unix epoch.
+    origin: Duration,
     base_ms: u64,
     name: String,
     index: NodeIndex,
@@ -288,7 +344,7 @@ pub(crate) struct Driver {
     incarnation: u64,
     /// The other nodes.
     peers: Vec<NodeIndex>,
-    shares_process: bool,
+    is_embedded: bool,
     role: &'static str,
     /// Relations of this role, for tools.
     tables: BTreeMap<String, Schema>,
@@ -296,23 +352,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// A driver for a node that is ready for its first tick.
-    pub fn new(
-        config: Config,
-        setting: Setting,
-        node: Box<dyn Node>,
-        listener: std::net::TcpListener,
-    ) -> Result<Driver, Exit> {
-        let poll = Poll::new()?;
-        listener.set_nonblocking(true)?;
-        let mut listener = TcpListener::from_std(listener);
-        poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
-        let waker = Waker::new(poll.registry(), WAKER)?;
-        let shared = Shared {
-            waker,
-            stop: AtomicBool::new(false),
-            abort: AtomicBool::new(false),
-            ready: AtomicBool::new(false),
-        };
+    pub fn new(config: Config, setting: Setting, node: Box<dyn Node>) -> Result<Driver, Exit> {
         let tables = setting
             .protocol
             .tables
@@ -323,10 +363,11 @@ impl Driver {
             let columns = t.columns.into_iter().map(|(_, schema)| schema).collect();
             (t.name.to_string(), Schema::Tuple(columns))
         });
-        let base = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         let policy = GroupPolicy::of(&*setting.protocol, &setting.layout, setting.position.role);
         let world = World {
-            registry: poll.registry().try_clone()?,
+            slot: setting.remote.shared.slot,
+            address: config.address.unwrap_or(setting.worker.network.address),
+            worker: setting.worker,
             layout: setting.layout,
             addresses: setting.addresses,
             names: setting.names,
@@ -342,27 +383,23 @@ impl Driver {
         let mut host = Host::new(config, node, world, Duration::ZERO)?;
         host.set_group_policy(policy);
         let peers = host.peers().collect();
-        shared.ready.store(host.is_ready(), Ordering::Release);
+        setting.remote.shared.ready.store(host.is_ready(), Ordering::Release);
         Ok(Driver {
             host,
-            poll,
-            for_calls: Linger::default(),
-            for_disk: Linger::default(),
-            listener,
-            accept_at: None,
-            shared: Arc::new(shared),
+            remote: setting.remote,
             drain: setting.drain,
             sampler: setting.sampler,
             board: None,
             publish_at: Duration::ZERO,
-            clock: slow::Clock::start(),
-            base_ms: base.as_millis() as u64,
+            tend_at: Duration::ZERO,
+            origin: Duration::ZERO,
+            base_ms: 0,
             name,
             index,
             version: format!("{:016x}", setting.protocol.fingerprint),
             incarnation,
             peers,
-            shares_process: setting.shares_process,
+            is_embedded: setting.is_embedded,
             role: setting.protocol.roles[usize::from(setting.position.role)],
             tables: tables.collect(),
         })
@@ -373,101 +410,84 @@ impl Driver {
         self.board = Some(board);
     }
 
-    /// A handle for other threads.
-    pub fn remote(&self) -> Remote {
-        Remote { shared: self.shared.clone() }
+    /// Hands the driver to its worker. `on_exit` is called from another thread, once the data directory is released.
+    pub fn run(self, on_exit: impl FnOnce(Exit) + Send + 'static) -> Remote {
+        let remote = self.remote.clone();
+        remote.shared.inbox.run(remote.shared.slot, self, Box::new(on_exit));
+        remote
     }
 
-    /// Runs until the node is stopped or fails.
-    pub fn run(mut self) -> Exit {
-        let mut events = Events::with_capacity(1024);
-        loop {
-            match self.round(&mut events) {
-                Ok(false) => {}
-                Ok(true) if self.shared.abort.load(Ordering::Acquire) => return Exit::Stopped,
-                Ok(true) => {
-                    self.keep_samples(None);
-                    let settled = self.host.settled();
-                    let closed = self.host.outside.store.map_or(Ok(()), |store| store.close(settled));
-                    return closed.map_or_else(Exit::Store, |()| Exit::Stopped);
+    /// Starts the host's clock. This precedes all the methods below.
+    pub fn begin(&mut self, now: Duration) {
+        let base = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        (self.origin, self.base_ms) = (now, base.as_millis() as u64);
+    }
+
+    /// See [`Host::ready`].
+    pub fn ready(&mut self, link: usize, writable: bool, now: Duration) {
+        self.host.ready(link, writable, now.saturating_sub(self.origin));
+    }
+
+    /// See [`Host::make_room`].
+    pub fn make_room(&mut self, now: Duration) -> bool {
+        self.host.make_room(now.saturating_sub(self.origin))
+    }
+
+    /// Accepts a connection for which there is room. One that `is_local` comes from a node of the same worker.
+    pub fn accept(&mut self, mut socket: Socket, is_local: bool, now: Duration) -> io::Result<()> {
+        let open = |world: &mut World, link| {
+            let address = match &mut socket {
+                Socket::Own(socket, _) => {
+                    // Without `TCP_NODELAY` the connection still works, only more slowly.
+                    let _ = socket.0.set_nodelay(true);
+                    world.register(socket, link)?;
+                    socket.0.local_addr()?
                 }
-                Err(exit) => {
-                    // Log the reason now: a hung disk may keep the process from ever reporting it.
-                    let hangs = self
-                        .host
-                        .outside
-                        .store
-                        .as_ref()
-                        .is_some_and(|store| store.busy_for() > host::PROGRESS_TIMEOUT);
-                    if hangs || matches!(exit, Exit::Fenced { .. }) {
-                        tracing::warn!(node = %self.name, "exiting as soon as pending disk writes finish: {exit}");
-                    }
-                    if let (Exit::Superseded { by }, Some(store)) = (&exit, &mut self.host.outside.store) {
-                        store.supersede(by);
-                    }
-                    let Exit::Fenced { record } = exit else { return exit };
-                    let ended = self.host.outside.store.map_or(Ok(()), |store| store.end_at(record));
-                    return ended.map_or_else(Exit::Store, |()| exit);
+                Socket::Shared(channel) => {
+                    channel.accept((world.slot as u32, link));
+                    world.address
                 }
-            }
-        }
-    }
-
-    fn keep_samples(&mut self, now: Option<Duration>) {
-        if let (Some(text), Some(store)) = (self.sampler.poll(now), &mut self.host.outside.store) {
-            store.note(ROUTING, text);
-        }
-    }
-
-    /// The time since the driver started, and the clock that rules see, in milliseconds.
-    fn now(&self) -> (Duration, u64) {
-        let now = self.clock.now();
-        (now, self.base_ms + now.as_millis() as u64)
-    }
-
-    /// Busy-polls briefly if the node has in-process functions, and is waiting for them or for its disk.
-    fn linger(&mut self, events: &mut Events) -> Option<io::Result<()>> {
-        let calling = self.host.outside.calling.as_mut().filter(|calling| calling.lingers())?;
-        let linger = match calling.has_begun() {
-            true => &mut self.for_calls,
-            false if self.host.held() > 0 => &mut self.for_disk,
-            false => return None,
+            };
+            if is_local { Ok(Channel::local(socket)) } else { world.security.accepted(socket, address) }
         };
-        linger.until(|| {
-            let polled = self.poll.poll(events, Some(Duration::ZERO));
-            (polled.is_err() || !events.is_empty()).then_some(polled)
-        })
+        self.host.accept(now.saturating_sub(self.origin), open).map(drop)
     }
 
-    /// Runs one round. Returns `true` if it was the last.
-    fn round(&mut self, events: &mut Events) -> Result<bool, Exit> {
-        slow::pay();
-        let (now, clock_ms) = self.now();
-        let wait = self.host.idle(now, clock_ms);
-        let wait = self.accept_at.map_or(wait, |at| wait.min(at.saturating_sub(now)));
-        let lingered = if wait.is_zero() { None } else { self.linger(events) };
-        match lingered.unwrap_or_else(|| self.poll.poll(events, Some(self.clock.real(wait)))) {
-            // For example after SIGCONT. Poll again first, since much input may have arrived.
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
-            other => other?,
+    /// Whether the next round may copy or encode a large state for a snapshot.
+    pub fn may_stall(&self) -> bool {
+        let (node, store) = (self.host.node(), self.host.outside.store.as_ref());
+        store.is_some_and(|store| {
+            store.wants_snapshot(0) && store.wants_snapshot(node.incoming_snapshot_bytes())
+        }) && node.durable_rows() >= MANY_ROWS
+    }
+
+    /// What a node with in-process functions is waiting for.
+    pub fn awaited(&mut self) -> Option<Awaited> {
+        match self.host.outside.calling.as_mut().filter(|calling| calling.lingers())?.has_begun() {
+            true => Some(Awaited::Call),
+            false => (self.host.held() > 0).then_some(Awaited::Disk),
         }
-        self.clock.set_factor(slow::factor());
-        let (now, clock_ms) = self.now();
-        if self.shared.abort.load(Ordering::Acquire) {
-            return Ok(true);
+    }
+
+    /// Runs one round. A panic ends only this node.
+    pub fn round(&mut self, now: Duration) -> Next {
+        // The state that a panic leaves is not used: the next incarnation recovers from the WAL.
+        let round = catch_unwind(AssertUnwindSafe(|| self.try_round(now.saturating_sub(self.origin))));
+        match round {
+            Ok(Ok(Some(wait))) => Next::At(now + wait),
+            Ok(ended) => Next::End(ended.map(drop)),
+            Err(panic) => Next::End(Err(Exit::panicked(&*panic))),
         }
-        if self.shared.stop.load(Ordering::Acquire) {
+    }
+
+    /// Returns how long the node may sleep, or `None` if it has stopped.
+    fn try_round(&mut self, now: Duration) -> Result<Option<Duration>, Exit> {
+        let (shared, clock_ms) = (&self.remote.shared, self.clock_ms(now));
+        if shared.abort.load(Ordering::Acquire) {
+            return Ok(None);
+        }
+        if shared.stop.load(Ordering::Acquire) {
             self.host.stop(now);
-        }
-        for event in events.iter() {
-            match event.token() {
-                LISTENER => self.accept(now),
-                WAKER => {}
-                Token(link) => self.host.ready(link, event.is_writable(), now),
-            }
-        }
-        if self.accept_at.is_some_and(|at| at <= now) {
-            self.accept(now);
         }
         for (call, answer) in self.host.outside.calling.as_ref().map(Calling::answers).unwrap_or_default() {
             if let Err(error) = self.host.answered(call, &answer) {
@@ -486,42 +506,53 @@ impl Driver {
             self.host.answer(link, &[answer], now);
         }
         if let Some(board) = self.board.as_ref().filter(|_| now >= self.publish_at) {
-            self.publish_at = board.publish(now, || self.stats(now));
+            self.publish_at = board.publish(now, || self.stats(now, Usage::recent(self.is_embedded)));
             board.set_vacant(self.host.directory().is_absent(self.index.0));
         }
-        if self.host.is_ready() && !self.shared.ready.load(Ordering::Relaxed) {
-            self.shared.ready.store(true, Ordering::Release);
+        if now >= self.tend_at {
+            self.tend_at = now + Duration::from_secs(1);
+            self.host.outside.store.iter_mut().for_each(Store::tend);
         }
-        Ok(self.host.drained(now))
+        if self.host.is_ready() && !self.remote.shared.ready.load(Ordering::Relaxed) {
+            self.remote.shared.ready.store(true, Ordering::Release);
+        }
+        Ok((!self.host.drained(now)).then(|| self.host.idle(now, clock_ms)))
     }
 
-    #[cold]
-    fn accept(&mut self, now: Duration) {
-        // The poller is edge-triggered, and does not report pending connections again.
-        self.accept_at = Some(now + ROOM_AGAIN);
-        while self.host.make_room(now) {
-            let accepted = match self.listener.accept() {
-                Ok((mut socket, _)) => self.host.accept(now, |world, link| {
-                    // Without `TCP_NODELAY` the connection still works, only more slowly.
-                    let _ = socket.set_nodelay(true);
-                    let interest = Interest::READABLE | Interest::WRITABLE;
-                    world.registry.register(&mut socket, Token(link), interest)?;
-                    let address = socket.local_addr()?;
-                    world.security.accepted(Tcp(socket), address)
-                }),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.accept_at = None;
-                    return;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => Err(error),
-            };
-            if let Err(error) = accepted {
-                // For example, the process is out of file descriptors. Open connections keep working.
-                tracing::warn!(node = %self.name, %error, "a connection could not be accepted: is the limit of open files too low?");
-                self.accept_at = Some(now + ACCEPT_AGAIN);
-                return;
+    /// Closes the WAL as the end of the last round requires. This waits for the disk.
+    pub fn finish(mut self, ended: Result<(), Exit>) -> Exit {
+        let Err(exit) = ended else {
+            if self.remote.shared.abort.load(Ordering::Acquire) {
+                return Exit::Stopped;
             }
+            self.keep_samples(None);
+            let settled = self.host.settled();
+            let closed = self.host.outside.store.map_or(Ok(()), |store| store.close(settled));
+            return closed.map_or_else(Exit::Store, |()| Exit::Stopped);
+        };
+        // Log the reason now: a hung disk may keep the process from ever reporting it.
+        let store = self.host.outside.store.as_ref();
+        if store.is_some_and(|store| store.busy_for() > host::PROGRESS_TIMEOUT)
+            || matches!(exit, Exit::Fenced { .. })
+        {
+            tracing::warn!(node = %self.name, "exiting as soon as pending disk writes finish: {exit}");
         }
+        if let (Exit::Superseded { by }, Some(store)) = (&exit, &mut self.host.outside.store) {
+            store.supersede(by);
+        }
+        let Exit::Fenced { record } = exit else { return exit };
+        let ended = self.host.outside.store.map_or(Ok(()), |store| store.end_at(record));
+        ended.map_or_else(Exit::Store, |()| exit)
+    }
+
+    fn keep_samples(&mut self, now: Option<Duration>) {
+        if let (Some(text), Some(store)) = (self.sampler.poll(now), &mut self.host.outside.store) {
+            store.note(ROUTING, text);
+        }
+    }
+
+    /// The clock that rules see at the host's time `now`.
+    fn clock_ms(&self, now: Duration) -> u64 {
+        self.base_ms + now.as_millis() as u64
     }
 }

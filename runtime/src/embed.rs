@@ -1,5 +1,5 @@
-//! Runs nodes inside the current process, one thread each: for tests, tools, and programs that embed their own
-//! replicas.
+//! Runs nodes inside the current process: for tests, tools, and programs that embed their own replicas. Each node has a
+//! thread, unless the deployment has [workers](Deployment::with_workers).
 //!
 //! ```
 //! use anabranch::core::node::Protocol;
@@ -26,24 +26,26 @@
 //! }
 //! ```
 
-use crate::deploy::Deployment;
+use crate::deploy::{Deployment, NodeProcess};
 use crate::driver::{Exit, Remote};
 use crate::launch::Restart;
 use crate::launch::supervisor::{Order, Supervisor};
 use crate::observe::Observer;
-use crate::start::{self, StartError};
+use crate::start::{self, Site, StartError};
+use crate::wal::journal;
+use crate::worker::Worker;
 use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
 use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// A deployment whose nodes are threads of this process.
 pub struct LocalCluster {
-    protocol: Arc<dyn Protocol>,
-    deployment: Deployment,
+    site: Site,
     nodes: Vec<Slot>,
+    /// The nodes of each worker, and the worker while any of them runs.
+    workers: Vec<(Vec<NodeIndex>, Option<Worker>)>,
     observers: Observers,
 }
 
@@ -52,9 +54,23 @@ type Observers = Box<dyn Fn(NodePosition) -> Option<Box<dyn Observer>> + Send>;
 
 struct Slot {
     incarnation: u64,
-    running: Option<(Remote, JoinHandle<Exit>)>,
+    worker: usize,
+    running: Option<Running>,
     /// Why the node last exited on its own, or failed to start.
     why_ended: Option<String>,
+}
+
+struct Running {
+    remote: Remote,
+    /// The exit, if there is one, arrives first. The other channel then closes.
+    exit: Receiver<Exit>,
+    is_running: Receiver<()>,
+}
+
+impl Running {
+    fn has_exited(&self) -> bool {
+        self.is_running.try_recv() == Err(TryRecvError::Disconnected)
+    }
 }
 
 impl LocalCluster {
@@ -73,57 +89,93 @@ impl LocalCluster {
     ) -> Result<LocalCluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
         let mut deployment = Deployment { secret: deployment.create_secret()?, ..deployment };
-        let layout = deployment.layout();
-        let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
-        for i in 0..layout.nodes() {
-            let position = layout.position(NodeIndex(i)).expect("a node of the layout");
-            let address = start::address_of(&deployment, &layout, position);
-            let listener = start::listen(&deployment, &deployment.node_name(position), address)?;
-            addresses.push(start::bound(&listener, address)?);
+        let processes = deployment.processes(protocol.as_ref());
+        let workers = Vec::from_iter(processes.iter().flat_map(|process| process.workers.clone()));
+        let (mut listeners, mut addresses) = (Vec::new(), deployment.given_addresses());
+        let slot = |_| Slot { incarnation: 0, worker: 0, running: None, why_ended: None };
+        let mut nodes = Vec::from_iter(addresses.iter().map(slot));
+        for (worker, members) in workers.iter().enumerate() {
+            let given = addresses[members[0].0 as usize];
+            let listener = start::listen(&deployment, &deployment.node_name(members[0]), given)?;
+            for node in members.iter().map(|node| node.0 as usize) {
+                (addresses[node], nodes[node].worker) = (start::bound(&listener, given)?, worker);
+            }
             listeners.push(listener);
         }
         deployment.set_addresses(&addresses);
         crate::data_dir::found_new_roles(&*protocol, &deployment);
-        let nodes =
-            (0..layout.nodes()).map(|_| Slot { incarnation: 0, running: None, why_ended: None }).collect();
-        let mut cluster = LocalCluster { protocol, deployment, nodes, observers: Box::new(observers) };
-        for (i, listener) in listeners.into_iter().enumerate() {
-            if !cluster.deployment.is_spare(NodeIndex(i as u32)) {
-                cluster.run(i, listener)?;
+        // Without `workers`, each node counts as if it had the process to itself.
+        let shared = if deployment.workers.is_some() { &workers[..] } else { &workers[..1] };
+        let process = NodeProcess { name: processes[0].name.clone(), workers: shared.to_vec() };
+        let site = Site::new(protocol, deployment, &addresses, &process, true)?;
+        let workers = workers.into_iter().map(|nodes| (nodes, None)).collect();
+        let mut cluster = LocalCluster { site, nodes, workers, observers: Box::new(observers) };
+        for (worker, listener) in listeners.into_iter().enumerate() {
+            let mut members = cluster.workers[worker].0.clone();
+            members.retain(|node| !cluster.deployment().is_spare(*node));
+            if !members.is_empty() {
+                cluster.workers[worker].1 = Some(cluster.site.worker(listener, &cluster.workers[worker].0)?);
             }
+            members.into_iter().try_for_each(|node| cluster.run(node))?;
         }
+        journal::remove_unused(&cluster.deployment().data_dir);
         cluster.wait_ready(Duration::from_secs(20))?;
         Ok(cluster)
     }
 
-    fn run(&mut self, node: usize, listener: TcpListener) -> Result<(), StartError> {
-        let layout = self.deployment.layout();
-        let position = layout.position(NodeIndex(node as u32)).expect("a node of the layout");
-        let addresses = self.deployment.addresses().expect("filled in at the start");
-        let observer = (self.observers)(position);
-        let slot = &mut self.nodes[node];
+    /// Starts a node's next incarnation, and its worker if that does not run.
+    fn run(&mut self, node: NodeIndex) -> Result<(), StartError> {
+        let (site, slot) = (&self.site, &mut self.nodes[node.0 as usize]);
+        let (name, (members, worker)) = (site.names[node.0 as usize].clone(), &mut self.workers[slot.worker]);
+        let worker = match worker {
+            Some(worker) => worker,
+            None => {
+                let listener = start::listen(
+                    &site.deployment,
+                    &name,
+                    site.deployment.given_addresses()[node.0 as usize],
+                )?;
+                worker.insert(site.worker(listener, members)?)
+            }
+        };
+        let observer =
+            (self.observers)(site.deployment.layout().position(node).expect("a node of the layout"));
         slot.incarnation += 1;
-        let driver = start::driver(
-            &self.protocol,
-            &self.deployment,
-            position,
-            listener,
-            addresses,
-            slot.incarnation,
-            true,
-            observer,
-        )?;
-        let remote = driver.remote();
-        let name = self.deployment.node_name(position);
-        let thread = std::thread::Builder::new().name(name.clone()).spawn(move || {
-            let exit = driver.run();
+        let driver = match site.start(&worker.station, node, slot.incarnation, observer) {
+            Ok(driver) => driver,
+            Err(error) => {
+                worker.station.report_down(node, error.without_node());
+                self.release_worker(node);
+                return Err(error);
+            }
+        };
+        let ((exited, exit), (runs, is_running)) = (channel(), channel());
+        let remote = driver.run(move |exit| {
             if !matches!(exit, Exit::Stopped) {
                 tracing::error!(node = %name, "{exit}");
             }
-            exit
-        })?;
-        slot.running = Some((remote, thread));
+            let _ = exited.send(exit);
+            drop(runs);
+        });
+        slot.running = Some(Running { remote, exit, is_running });
         Ok(())
+    }
+
+    /// Ends a node's worker, and so closes its port, unless one of its nodes runs.
+    fn release_worker(&mut self, node: NodeIndex) {
+        let (members, worker) = &mut self.workers[self.nodes[node.0 as usize].worker];
+        if members.iter().all(|member| self.nodes[member.0 as usize].running.is_none()) {
+            *worker = None;
+        }
+    }
+
+    /// Tells a node to exit, and waits for that. Returns `None` if it was not running.
+    fn end_node(&mut self, node: NodeIndex, tell: fn(&Remote)) -> Option<Exit> {
+        let running = self.nodes[node.0 as usize].running.take()?;
+        tell(&running.remote);
+        let exit = running.exit.recv().ok();
+        self.release_worker(node);
+        exit
     }
 
     /// Waits until all running nodes have connected to their peers.
@@ -131,7 +183,7 @@ impl LocalCluster {
         let start = Instant::now();
         loop {
             let late = |(i, slot): (usize, &Slot)| match &slot.running {
-                Some((remote, thread)) if !remote.ready() || thread.is_finished() => Some(i),
+                Some(running) if !running.remote.ready() || running.has_exited() => Some(i),
                 _ => None,
             };
             let late: Vec<usize> = self.nodes.iter().enumerate().filter_map(late).collect();
@@ -139,7 +191,7 @@ impl LocalCluster {
                 return Ok(());
             }
             if start.elapsed() > timeout {
-                let names = late.iter().map(|&i| self.deployment.node_name(NodeIndex(i as u32)));
+                let names = late.iter().map(|&i| self.site.names[i].clone());
                 return Err(StartError::NotReady(names.collect()));
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -148,22 +200,18 @@ impl LocalCluster {
 
     /// The deployment with all addresses.
     pub fn deployment(&self) -> &Deployment {
-        &self.deployment
+        &self.site.deployment
     }
 
     /// Stops a node immediately, as if its process had been killed. Returns its exit reason, or `None` if it was not
     /// running.
     pub fn crash(&mut self, node: NodeIndex) -> Option<Exit> {
-        let (remote, thread) = self.nodes[node.0 as usize].running.take()?;
-        remote.abort();
-        Some(joined(thread))
+        self.end_node(node, Remote::abort)
     }
 
     /// Stops a node gracefully. Returns its exit reason, or `None` if it was not running.
     pub fn stop_node(&mut self, node: NodeIndex) -> Option<Exit> {
-        let (remote, thread) = self.nodes[node.0 as usize].running.take()?;
-        remote.stop();
-        Some(joined(thread))
+        self.end_node(node, Remote::stop)
     }
 
     /// Starts a new incarnation of a node that crashed, exited or is joining. All nodes that share its fate are crashed
@@ -173,12 +221,12 @@ impl LocalCluster {
         for &node in &group {
             self.crash(node);
         }
-        group.into_iter().try_for_each(|node| self.run_again(node))
+        group.into_iter().try_for_each(|node| self.run(node))
     }
 
     /// The nodes that share fate with `node`, including `node`.
     fn group(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        fate_of(self.protocol.role_infos, &self.deployment.layout(), node)
+        fate_of(self.site.protocol.role_infos, &self.deployment().layout(), node)
     }
 
     /// A supervisor that considers all nodes already started.
@@ -190,19 +238,6 @@ impl LocalCluster {
         supervisor
     }
 
-    /// Fails if a node that has run has lost its data directory.
-    fn check_present(&self, node: NodeIndex) -> Result<(), StartError> {
-        let position = self.deployment.layout().position(node).expect("a node of the layout");
-        crate::data_dir::check_present(self.protocol.as_ref(), &self.deployment, position, true)
-            .map_err(|error| StartError::Store { node: self.deployment.node_name(node), error })
-    }
-
-    fn run_again(&mut self, node: NodeIndex) -> Result<(), StartError> {
-        let address = self.deployment.addresses().expect("filled in at the start")[node.0 as usize];
-        let listener = start::listen(&self.deployment, &self.deployment.node_name(node), address)?;
-        self.run(node.0 as usize, listener)
-    }
-
     /// Supervises the cluster: restarts nodes that exit on their own, as `anabranch deploy` does, since a cause such as
     /// a full disk may go away. Use this only for nodes that keep their promises on disk.
     pub fn supervised(self) -> std::io::Result<SupervisedCluster> {
@@ -212,9 +247,9 @@ impl LocalCluster {
         Ok(SupervisedCluster(cluster))
     }
 
-    /// Whether a node's thread has exited.
+    /// Whether a node has exited.
     pub fn ended(&self, node: NodeIndex) -> bool {
-        self.nodes[node.0 as usize].running.as_ref().is_none_or(|(_, thread)| thread.is_finished())
+        self.nodes[node.0 as usize].running.as_ref().is_none_or(Running::has_exited)
     }
 
     /// Stops all nodes gracefully, and returns their exit reasons.
@@ -223,14 +258,11 @@ impl LocalCluster {
     }
 
     fn end(&mut self) -> Vec<Exit> {
-        for (remote, _) in self.nodes.iter().filter_map(|slot| slot.running.as_ref()) {
-            remote.stop();
-        }
-        self.nodes
-            .iter_mut()
-            .filter_map(|slot| slot.running.take())
-            .map(|(_, thread)| joined(thread))
-            .collect()
+        self.nodes.iter().filter_map(|slot| slot.running.as_ref()).for_each(|running| running.remote.stop());
+        let nodes = (0..self.nodes.len() as u32).map(NodeIndex);
+        let exits = nodes.filter_map(|node| self.end_node(node, Remote::stop)).collect();
+        journal::remove_unused(&self.deployment().data_dir);
+        exits
     }
 }
 
@@ -269,7 +301,7 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
         let Some(cluster) = cluster.as_mut() else { return };
         let supervisor = supervisor.get_or_insert_with(|| cluster.supervisor());
         let now = began.elapsed();
-        let finished = |slot: &Slot| slot.running.as_ref().is_some_and(|(_, thread)| thread.is_finished());
+        let finished = |slot: &Slot| slot.running.as_ref().is_some_and(Running::has_exited);
         let numbered = cluster.nodes.iter().zip(0..);
         let mut ended: Vec<NodeIndex> =
             numbered.filter(|(slot, _)| finished(slot)).map(|(_, i)| NodeIndex(i)).collect();
@@ -286,8 +318,10 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
                     ended.push(node);
                 }
                 Order::Start(node) => {
-                    if let Err(error) = cluster.check_present(node).and_then(|()| cluster.run_again(node)) {
-                        tracing::error!(node = %cluster.deployment.node_name(node), "cannot be started: {error}");
+                    if let Err(error) =
+                        cluster.site.check_present(node, true).and_then(|()| cluster.run(node))
+                    {
+                        tracing::error!(node = %cluster.deployment().node_name(node), "cannot be started: {error}");
                         cluster.nodes[node.0 as usize].why_ended = Some(error.to_string());
                         ended.push(node);
                     }
@@ -297,12 +331,8 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
         for node in ended {
             if let Some(Restart { after, .. }) = supervisor.ended(node, evicted.contains(&node), now) {
                 let when = if after.is_zero() { "at once".into() } else { format!("in {after:?}") };
-                tracing::warn!(node = %cluster.deployment.node_name(node), "is started again {when}");
+                tracing::warn!(node = %cluster.deployment().node_name(node), "is started again {when}");
             }
         }
     }
-}
-
-fn joined(thread: JoinHandle<Exit>) -> Exit {
-    thread.join().unwrap_or_else(|_| Exit::Io(std::io::Error::other("the node's thread panicked")))
 }

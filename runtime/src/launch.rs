@@ -1,14 +1,16 @@
-//! Runs each node as a process on this machine. Contains both the supervisor's side and the node's.
+//! Runs nodes as processes on this machine: each in its own, or with `workers` those of a host together.
+//! Contains both the supervisor's side and the node's.
 //!
-//! For each node, the supervisor starts its own program with arguments that lead to [`child()`]. The two communicate over
+//! For each process, the supervisor starts its own program with arguments that lead to [`child()`]. The two communicate over
 //! the node's standard input and output, which lets nodes pick free ports without a race:
 //!
 //! ```text
 //! supervisor → node   one line of JSON: the node's configuration       (Spec)
-//! node → supervisor   listening 127.0.0.1:23456
+//! node → supervisor   listening 127.0.0.1:23456 …                      (the address of each of its nodes)
 //! supervisor → node   peers 127.0.0.1:23456 127.0.0.1:23457 …          (when all addresses are known)
 //! node → supervisor   runs                                             (it has opened its data directory)
-//! node → supervisor   ready
+//! node → supervisor   ready 3                                          (with the node's number)
+//! node → supervisor   down 3 1 the program broke …                     (with `workers`: it restarts the node in 1 s)
 //! supervisor → node   slow 20                                          (only in measurements)
 //! node → supervisor   reset                                            (a new incarnation starts in the same process)
 //! node → supervisor   behind                                           (its peers have evicted it)
@@ -23,7 +25,7 @@
 //! [`Cluster`] starts and stops nodes on request, for tests and measurements. [`Supervised`] keeps them running.
 
 mod child;
-mod incarnations;
+mod nodes;
 mod process;
 mod spec;
 mod supervised;
@@ -33,11 +35,12 @@ pub use child::{child, run_node};
 pub use supervised::{Event, Supervised};
 pub use supervisor::Restart;
 
-use crate::deploy::Deployment;
+use crate::deploy::{Deployment, NodeProcess};
 use crate::start::{self, StartError};
 use anabranch_core::node::{NodeIndex, Protocol, fate_of};
 use process::{OutputLine, Process, Stage};
 use spec::Spec;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
@@ -85,15 +88,26 @@ pub enum Progress {
         /// The node's name.
         node: String,
     },
+    /// With `workers`: the node has exited or cannot start, and its process goes on.
+    Down {
+        /// The node's name.
+        node: String,
+        /// The reason, for people.
+        how: String,
+        /// When the process starts the node again.
+        after: Duration,
+    },
 }
 
 /// How a node's process exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// The node.
+    /// Its first node.
     pub node: NodeIndex,
-    /// Its name.
+    /// The name of that node, or with `workers` of the host.
     pub name: String,
+    /// All its nodes.
+    pub nodes: Vec<NodeIndex>,
     /// Whether it exited gracefully, as it does on request.
     pub orderly: bool,
     /// A description of the exit, for people.
@@ -105,7 +119,9 @@ pub struct Cluster {
     protocol: Arc<dyn Protocol>,
     deployment: Deployment,
     options: LaunchOptions,
-    nodes: Vec<Slot>,
+    processes: Vec<Slot>,
+    /// By node: the index of its process.
+    process_of: Vec<usize>,
     /// The nodes' addresses, where known.
     addresses: Vec<Option<SocketAddr>>,
     /// Whether some nodes are started by other supervisors, perhaps on other hosts.
@@ -116,7 +132,10 @@ pub struct Cluster {
 }
 
 struct Slot {
-    name: String,
+    plan: NodeProcess,
+    nodes: Vec<NodeIndex>,
+    /// The nodes that are ready, or have been reported as down, with the reason.
+    reported: BTreeMap<NodeIndex, Result<(), String>>,
     /// The first incarnation of the current process, and the number of further ones in that process.
     incarnation: u64,
     resets: u64,
@@ -131,6 +150,12 @@ struct Slot {
     ended: Option<Ended>,
 }
 
+impl Slot {
+    fn exit(&self, orderly: bool, how: String) -> Ended {
+        Ended { node: self.nodes[0], name: self.plan.name.clone(), nodes: self.nodes.clone(), orderly, how }
+    }
+}
+
 impl Cluster {
     /// Starts all nodes that are members, and waits until they are ready. If one fails, the others are stopped.
     pub fn launch(
@@ -142,10 +167,8 @@ impl Cluster {
         let all = deployment.present_nodes();
         let mut cluster = Cluster::new(protocol, deployment, options, &all)?;
         crate::data_dir::found_new_roles(&*cluster.protocol, &cluster.deployment);
-        for &node in &all {
-            cluster.start(node);
-        }
-        cluster.wait(&all, Stage::Ready, progress)?;
+        cluster.first_nodes(&all).into_iter().for_each(|node| cluster.start(node));
+        cluster.wait(&all, true, progress)?;
         Ok(cluster)
     }
 
@@ -166,30 +189,44 @@ impl Cluster {
         if let Some(error) = unusable.into_iter().flatten().next() {
             return Err(error);
         }
-        let layout = deployment.layout();
-        let positions =
-            (0..layout.nodes()).map(|i| layout.position(NodeIndex(i)).expect("a node of the layout"));
-        // The address of an empty member slot need not be known.
-        let present = deployment.present_nodes();
-        let given = |position| {
-            let address = start::address_of(&deployment, &layout, position);
-            let node = layout.index(position);
-            (address.port() != 0 || deployment.is_spare(node) || !present.contains(&node)).then_some(address)
-        };
-        let addresses = positions.clone().map(given).collect();
-        let slot = |position| Slot {
-            name: deployment.node_name(position),
-            incarnation: 0,
-            resets: 0,
-            has_run: false,
-            given_up: false,
-            has_left: false,
-            process: None,
-            ended: None,
-        };
-        let nodes = positions.map(slot).collect();
+        let (present, given) =
+            (BTreeSet::from_iter(deployment.present_nodes()), deployment.given_addresses());
+        let (mut processes, mut process_of, mut addresses) =
+            (Vec::new(), vec![0; given.len()], vec![None; given.len()]);
+        for plan in deployment.processes(protocol.as_ref()) {
+            let nodes = plan.nodes();
+            // The address of an empty member slot need not be known, unless it shares a process with a member.
+            let is_member = |node: &NodeIndex| present.contains(node) && !deployment.is_spare(*node);
+            let is_needed = nodes.iter().any(is_member);
+            for node in nodes.iter().map(|node| node.0 as usize) {
+                process_of[node] = processes.len();
+                addresses[node] = Some(given[node]).filter(|address| address.port() != 0 || !is_needed);
+            }
+            processes.push(Slot {
+                plan,
+                nodes,
+                reported: BTreeMap::new(),
+                incarnation: 0,
+                resets: 0,
+                has_run: false,
+                given_up: false,
+                has_left: false,
+                process: None,
+                ended: None,
+            });
+        }
         let (hears, heard) = channel();
-        Ok(Cluster { protocol, deployment, options, nodes, addresses, apart: false, heard, hears })
+        Ok(Cluster {
+            protocol,
+            deployment,
+            options,
+            processes,
+            process_of,
+            addresses,
+            apart: false,
+            heard,
+            hears,
+        })
     }
 
     /// The deployment, which has all addresses once every node is listening.
@@ -199,7 +236,7 @@ impl Cluster {
 
     /// A node's process id, if the node is running.
     pub fn pid(&self, node: NodeIndex) -> Option<u32> {
-        self.nodes[node.0 as usize].process.as_ref().map(Process::pid)
+        self.processes[self.process_of[node.0 as usize]].process.as_ref().map(Process::pid)
     }
 
     /// The nodes that have exited since the last call.
@@ -209,7 +246,7 @@ impl Cluster {
     }
 
     fn take_ended(&mut self) -> Vec<Ended> {
-        self.nodes.iter_mut().filter_map(|slot| slot.ended.take()).collect()
+        self.processes.iter_mut().filter_map(|slot| slot.ended.take()).collect()
     }
 
     /// The nodes that share a node's fate, itself included.
@@ -217,18 +254,35 @@ impl Cluster {
         fate_of(self.protocol.role_infos, &self.deployment.layout(), node)
     }
 
+    fn slot(&mut self, node: NodeIndex) -> &mut Slot {
+        &mut self.processes[self.process_of[node.0 as usize]]
+    }
+
+    /// The first node of each process that has one of `nodes`. It stands for that process.
+    fn first_nodes(&self, nodes: &[NodeIndex]) -> BTreeSet<NodeIndex> {
+        nodes.iter().map(|node| self.processes[self.process_of[node.0 as usize]].nodes[0]).collect()
+    }
+
+    /// The processes that are restarted together with that of `node`. A host's process resets its own nodes.
+    fn restart_group(&self, node: NodeIndex) -> Vec<NodeIndex> {
+        match self.deployment.workers {
+            Some(_) => Vec::from_iter(self.first_nodes(&[node])),
+            None => self.fate_of(node),
+        }
+    }
+
     /// Restarts a node that has exited, with all nodes that share its fate. Those still running are killed first, and
-    /// none starts until all have exited.
+    /// none starts until all have exited. With `workers`, this restarts the node's process.
     pub fn restart(&mut self, node: NodeIndex) -> Result<(), StartError> {
-        assert!(self.pid(node).is_none(), "{} runs", self.nodes[node.0 as usize].name);
-        let group = self.fate_of(node);
+        assert!(self.pid(node).is_none(), "{} runs", self.deployment.node_name(node));
+        let group = self.restart_group(node);
         for &node in &group {
             self.kill(node);
         }
         for &node in &group {
             self.start(node);
         }
-        self.wait(&group, Stage::Introduced, &mut |_| {})
+        self.wait(&group, false, &mut |_| {})
     }
 
     /// Makes nodes that start from now on run another version of the program, compatible with the current one.
@@ -239,7 +293,9 @@ impl Cluster {
 
     /// Waits until a restarted node, and the nodes restarted with it, have connected to their peers.
     pub fn wait_ready(&mut self, node: NodeIndex) -> Result<(), StartError> {
-        self.wait(&self.fate_of(node), Stage::Ready, &mut |_| {})
+        let (mut nodes, present) = (self.fate_of(node), self.deployment.present_nodes());
+        nodes.extend(self.slot(node).nodes.iter().filter(|&other| *other != node && present.contains(other)));
+        self.wait(&nodes, true, &mut |_| {})
     }
 
     /// Makes the running nodes and their clocks `factor` times slower than normal, so that in a measurement each
@@ -250,9 +306,9 @@ impl Cluster {
         self.running().for_each(|process| _ = process.send_line(&format!("slow {factor}")));
     }
 
-    /// Kills a node as `kill -9` does, for fault tests.
+    /// Kills a node's process as `kill -9` does, for fault tests.
     pub fn kill(&mut self, node: NodeIndex) {
-        if let Some(mut process) = self.nodes[node.0 as usize].process.take() {
+        if let Some(mut process) = self.slot(node).process.take() {
             process.kill();
             process.end();
         }
@@ -262,13 +318,9 @@ impl Cluster {
     pub fn stop(mut self, grace: Duration) -> Vec<Ended> {
         self.end(grace);
         let mut ended = self.take_ended();
-        let left = self.nodes.drain(..).zip(0..).filter(|(slot, _)| slot.process.is_some());
-        ended.extend(left.map(|(slot, node)| Ended {
-            node: NodeIndex(node),
-            name: slot.name,
-            orderly: false,
-            how: "was killed, but has not exited: check whether its disk hangs".into(),
-        }));
+        let left = self.processes.drain(..).filter(|slot| slot.process.is_some());
+        let how = "was killed, but has not exited: check whether its disk hangs";
+        ended.extend(left.map(|slot| slot.exit(false, how.into())));
         ended
     }
 
@@ -282,7 +334,7 @@ impl Cluster {
     }
 
     fn running(&mut self) -> impl Iterator<Item = &mut Process> {
-        self.nodes.iter_mut().filter_map(|slot| slot.process.as_mut())
+        self.processes.iter_mut().filter_map(|slot| slot.process.as_mut())
     }
 
     fn hear_ends(&mut self, timeout: Duration) {
@@ -292,10 +344,11 @@ impl Cluster {
         }
     }
 
-    /// Starts a node's next incarnation. A failure to start is recorded as an exit.
+    /// Starts a node's process. A failure to start is recorded as an exit.
     fn start(&mut self, node: NodeIndex) {
-        let number = node.0 as usize;
-        let slot = &mut self.nodes[number];
+        let number = self.process_of[node.0 as usize];
+        let slot = &mut self.processes[number];
+        slot.reported.clear();
         slot.incarnation += std::mem::take(&mut slot.resets);
         // Peers may remember incarnations of this node that another supervisor started.
         slot.incarnation = slot.incarnation.max(if self.apart { child::clock_incarnation() } else { 0 }) + 1;
@@ -305,41 +358,45 @@ impl Cluster {
             false => self.deployment.monitor.map(|at| SocketAddr::new(at.ip(), at.port() + number as u16)),
         };
         let mut spec =
-            Spec::new(self.protocol.as_ref(), &self.deployment, &slot.name, slot.incarnation, monitor);
+            Spec::new(self.protocol.as_ref(), &self.deployment, slot.plan.clone(), slot.incarnation, monitor);
         spec.has_run = slot.has_run;
         let spec = serde_json::to_string(&spec).expect("a spec is plain data");
         let mut command = Command::new(&self.options.program);
-        // In `ps`, each node shows the supervisor's program name and its own node name.
+        // In `ps`, each node shows the supervisor's program name and its own name.
         let mut title = std::env::args_os().next().unwrap_or_default();
-        title.push(format!(" [{}]", slot.name));
+        title.push(format!(" [{}]", slot.plan.name));
         command.args(&self.options.args).arg0(title);
         match Process::start(command, &spec, number, slot.incarnation, self.hears.clone()) {
             Ok(process) => (slot.process, slot.ended) = (Some(process), None),
             Err(error) => {
                 let how = format!("cannot start {}: {error}", self.options.program.display());
-                slot.ended = Some(Ended { node, name: slot.name.clone(), orderly: false, how });
+                slot.ended = Some(slot.exit(false, how));
             }
         }
     }
 
-    /// Waits until `nodes` have reached `stage`. Fails if one of them exits.
+    /// Waits until `nodes` know their peers' addresses, or with `until_ready` are ready. Fails if one of them exits.
     fn wait(
         &mut self,
         nodes: &[NodeIndex],
-        stage: Stage,
+        until_ready: bool,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), StartError> {
         let until = Instant::now() + self.options.timeout;
         loop {
             let mut late = Vec::new();
             for node in nodes {
-                let slot = &mut self.nodes[node.0 as usize];
-                match (&slot.process, slot.ended.take()) {
-                    (Some(process), _) if process.stage >= stage => {}
-                    (Some(_), _) => late.push(slot.name.clone()),
-                    (None, ended) => {
-                        let reason = ended.map_or("does not run".to_string(), |ended| ended.how);
-                        return Err(StartError::Process { node: slot.name.clone(), reason });
+                let (name, slot) = (self.deployment.node_name(*node), self.slot(*node));
+                match (&slot.process, slot.reported.get(node).filter(|_| until_ready)) {
+                    (Some(_), Some(Ok(()))) => {}
+                    (Some(_), Some(Err(reason))) => {
+                        return Err(StartError::Process { node: name, reason: reason.clone() });
+                    }
+                    (Some(process), None) if !until_ready && process.stage == Stage::Introduced => {}
+                    (Some(_), None) => late.push(name),
+                    (None, _) => {
+                        let reason = slot.ended.take().map_or("does not run".to_string(), |ended| ended.how);
+                        return Err(StartError::Process { node: name, reason });
                     }
                 }
             }
@@ -362,30 +419,49 @@ impl Cluster {
     }
 
     fn take(&mut self, output: OutputLine, progress: &mut dyn FnMut(Progress)) {
-        let slot = &mut self.nodes[output.node];
+        let slot = &mut self.processes[output.process];
         let current = slot.incarnation == output.incarnation;
         let Some(process) = slot.process.as_mut().filter(|_| current) else { return };
-        let name = slot.name.clone();
         let Some(line) = output.line else {
             let (orderly, how) = slot.process.take().expect("seen above").end();
-            slot.ended = Some(Ended { node: NodeIndex(output.node as u32), name, orderly, how });
+            slot.ended = Some(slot.exit(orderly, how));
             return;
         };
+        let own_node =
+            |number: &str| number.parse().ok().map(NodeIndex).filter(|node| slot.nodes.contains(node));
         match line.split_once(' ').unwrap_or((&line, "")) {
-            ("listening", address) if process.stage == Stage::Started => {
-                let Ok(address) = address.parse() else { return };
+            ("listening", addresses) if process.stage == Stage::Started => {
+                let Ok(addresses) = addresses.split(' ').map(str::parse).collect::<Result<Vec<_>, _>>()
+                else {
+                    return;
+                };
                 process.stage = Stage::Listening;
-                self.addresses[output.node] = Some(address);
-                progress(Progress::Listening { node: name, address, pid: process.pid() });
+                for (&node, address) in slot.nodes.iter().zip(addresses) {
+                    self.addresses[node.0 as usize] = Some(address);
+                    progress(Progress::Listening {
+                        node: self.deployment.node_name(node),
+                        address,
+                        pid: process.pid(),
+                    });
+                }
                 self.introduce();
             }
             ("behind", "") => slot.given_up = true,
             ("reset", "") => slot.resets += 1,
             ("left", "") => slot.has_left = true,
             ("runs", "") => slot.has_run = true,
-            ("ready", "") => {
-                process.stage = Stage::Ready;
-                progress(Progress::Ready { node: name });
+            ("ready", number) if let Some(node) = own_node(number) => {
+                if slot.reported.insert(node, Ok(())) != Some(Ok(())) {
+                    progress(Progress::Ready { node: self.deployment.node_name(node) });
+                }
+            }
+            ("down", rest)
+                if let [number, seconds, how] = Vec::from_iter(rest.splitn(3, ' '))[..]
+                    && let (Some(node), Ok(seconds)) = (own_node(number), seconds.parse()) =>
+            {
+                slot.reported.insert(node, Err(how.into()));
+                let (node, after) = (self.deployment.node_name(node), Duration::from_secs(seconds));
+                progress(Progress::Down { node, how: how.into(), after });
             }
             ("failed", reason) => process.reason = Some(reason.to_string()),
             _ => {}

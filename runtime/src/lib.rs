@@ -88,6 +88,7 @@ mod transport;
 pub mod typed;
 #[doc(hidden)]
 pub mod wal;
+mod worker;
 
 pub use anabranch_core::link::hello::Refusal;
 pub use data_dir::StoreError;

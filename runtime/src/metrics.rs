@@ -4,7 +4,9 @@
 
 pub use anabranch_core::host::Counters;
 use serde::{Deserialize, Serialize};
+use std::cell::Cell;
 use std::fmt::{Display, Write as _};
+use std::time::{Duration, Instant};
 
 /// Delays longer than this are reported.
 const SLOW_MS: u64 = 2000;
@@ -426,6 +428,31 @@ pub fn time(ms: u64) -> String {
 
 fn is_zero(n: &u64) -> bool {
     *n == 0
+}
+
+/// What a node reports of its process and its thread.
+#[derive(Clone, Copy)]
+pub(crate) struct Usage {
+    pub cpu_us: (u64, u64),
+    pub thread_cpu_us: u64,
+    pub rss_bytes: u64,
+}
+
+impl Usage {
+    /// If the node `is_embedded` in another program, only the CPU time of this thread counts.
+    pub fn now(is_embedded: bool) -> Usage {
+        let (user, system) = cpu_us(true);
+        Usage { cpu_us: cpu_us(is_embedded), thread_cpu_us: user + system, rss_bytes: rss_bytes() }
+    }
+
+    /// Like [`Usage::now`], but the nodes of a worker share a reading, which costs more than their other statistics.
+    pub fn recent(is_embedded: bool) -> Usage {
+        thread_local!(static LAST: Cell<Option<(Instant, Usage)>> = Cell::default());
+        let last = LAST.get().filter(|(at, _)| at.elapsed() < Duration::from_millis(200));
+        let (at, usage) = last.unwrap_or_else(|| (Instant::now(), Usage::now(is_embedded)));
+        LAST.set(Some((at, usage)));
+        usage
+    }
 }
 
 /// User and system CPU time in microseconds: of this process, or of this thread alone. Only Linux reports it for

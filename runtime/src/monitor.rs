@@ -1,4 +1,4 @@
-//! Monitors a node from a separate thread, which logs health problems and serves HTTP.
+//! Monitors the nodes of a process from a separate thread, which logs health problems and serves HTTP.
 //!
 //! The event loop publishes its statistics a few times per second and is never queried, so neither a slow reader nor a
 //! flood of connections can block it. Stale statistics show that the loop has stalled.
@@ -6,6 +6,8 @@
 //! - `/live` fails if the loop has stalled, which only a restart fixes.
 //! - `/ready` fails until the node has recovered and connected to its peers, and while its disk hangs.
 //! - `/ready?spare` also succeeds while the node's member slot is empty, since the deployment then lacks nothing.
+//!
+//! A probe succeeds if it does for each node.
 
 pub(crate) mod http;
 
@@ -17,8 +19,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The minimum interval between publications.
+/// The minimum interval between publications, and that for a ready node on a shared worker, which may have hundreds.
 const EVERY: Duration = Duration::from_millis(250);
+const RARELY: Duration = Duration::from_secs(1);
 /// How often the monitor checks the statistics.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A problem is logged after this many consecutive checks, since a full queue is often transient.
@@ -29,7 +32,10 @@ const STUCK: Duration = Duration::from_secs(10);
 /// The statistics that a node's event loop last published.
 #[derive(Default)]
 pub(crate) struct Board {
-    last: Mutex<Option<(Instant, NodeStats)>>,
+    node: String,
+    /// Why the node does not run, unless it is recovering.
+    down: Mutex<Option<String>>,
+    last: Mutex<Option<(Instant, Arc<NodeStats>)>>,
     /// The node's member slot is empty.
     is_vacant: AtomicBool,
 }
@@ -40,16 +46,17 @@ impl Board {
     pub fn publish(&self, now: Duration, stats: impl FnOnce() -> NodeStats) -> Duration {
         // Never block the event loop on a reader.
         let Ok(mut last) = self.last.try_lock() else { return now };
-        *last = Some((Instant::now(), stats()));
-        now + EVERY
+        let (_, stats) = last.insert((Instant::now(), Arc::new(stats())));
+        now + if stats.worker.is_some() && stats.serves().is_ok() { RARELY } else { EVERY }
     }
 
     pub(crate) fn set_vacant(&self, is_vacant: bool) {
         self.is_vacant.store(is_vacant, Ordering::Relaxed);
     }
 
-    /// The node resets: it is live but not ready until its next event loop publishes.
-    pub fn clear(&self) {
+    /// The node resets, or is `down` for a reason: it is live but not ready until its next incarnation publishes.
+    pub fn clear(&self, down: Option<String>) {
+        *self.down.lock().unwrap_or_else(PoisonError::into_inner) = down;
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
@@ -61,29 +68,37 @@ impl Board {
     fn loop_state(&self) -> LoopState {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match last {
-            None => LoopState::Recovering,
-            Some((at, stats)) if at.elapsed() >= STUCK => LoopState::Stuck(at.elapsed(), Box::new(stats)),
-            Some((_, stats)) if self.is_vacant.load(Ordering::Relaxed) => LoopState::Vacant(Box::new(stats)),
-            Some((_, stats)) => LoopState::Running(Box::new(stats)),
+            None => self
+                .down
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone()
+                .map_or(LoopState::Recovering, LoopState::Down),
+            Some((at, stats)) if at.elapsed() >= STUCK => LoopState::Stuck(at.elapsed(), stats),
+            Some((_, stats)) if self.is_vacant.load(Ordering::Relaxed) => LoopState::Vacant(stats),
+            Some((_, stats)) => LoopState::Running(stats),
         }
     }
 }
 
 /// The state of a node's event loop.
+#[derive(Clone)]
 enum LoopState {
     /// The loop has not started: the node is replaying its WAL.
     Recovering,
-    Running(Box<NodeStats>),
+    /// Its process will start the node again.
+    Down(String),
+    Running(Arc<NodeStats>),
     /// The loop runs, and the node's member slot is empty.
-    Vacant(Box<NodeStats>),
+    Vacant(Arc<NodeStats>),
     /// The loop has stalled for this long, since it published these statistics.
-    Stuck(Duration, Box<NodeStats>),
+    Stuck(Duration, Arc<NodeStats>),
 }
 
 impl LoopState {
     fn problems(&self) -> Vec<HealthProblem> {
         match self {
-            LoopState::Recovering => Vec::new(),
+            LoopState::Recovering | LoopState::Down(_) => Vec::new(),
             LoopState::Running(stats) | LoopState::Vacant(stats) => stats.health_problems(),
             // Keep the last problems: none is known to be resolved.
             LoopState::Stuck(_, stats) => {
@@ -96,7 +111,9 @@ impl LoopState {
     /// Fails if the node should be killed.
     fn live(&self) -> Result<(), NotReady> {
         match self {
-            LoopState::Recovering | LoopState::Running(_) | LoopState::Vacant(_) => Ok(()),
+            LoopState::Recovering | LoopState::Down(_) | LoopState::Running(_) | LoopState::Vacant(_) => {
+                Ok(())
+            }
             LoopState::Stuck(since, _) => {
                 let time = time(since.as_millis() as u64);
                 Err(NotReady(format!("the node has stalled for {time}: kill it, and start it again")))
@@ -109,33 +126,39 @@ impl LoopState {
         self.live()?;
         match self {
             LoopState::Running(stats) | LoopState::Vacant(stats) => stats.serves(),
+            LoopState::Down(why) => Err(NotReady(why.clone())),
             _ => Err(NotReady("it is recovering from its WAL".into())),
         }
     }
 }
 
-/// Starts the monitor thread, and returns the board that the event loop publishes to. Serves HTTP if `address` is
+/// Starts the monitor thread, and returns the board that each of the `nodes` publishes to. Serves HTTP if `address` is
 /// given.
-pub(crate) fn start(address: Option<SocketAddr>) -> io::Result<Arc<Board>> {
-    let board = Arc::new(Board::default());
+pub(crate) fn start(
+    address: Option<SocketAddr>,
+    nodes: impl Iterator<Item = String>,
+) -> io::Result<Vec<Arc<Board>>> {
+    let boards = Vec::from_iter(nodes.map(|node| Arc::new(Board { node, ..Board::default() })));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let seen = board.clone();
+    let seen: Arc<[Arc<Board>]> = boards.clone().into();
     std::thread::Builder::new().name("monitor".into()).spawn(move || {
         if let Some(address) = address {
             runtime.spawn(http::serve(address, seen.clone()));
         }
         runtime.block_on(async {
-            let mut problem_log = ProblemLog::default();
+            let mut logs = Vec::from_iter(seen.iter().map(|_| ProblemLog::default()));
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                let problems = seen.loop_state().problems();
-                let (lasting, over) = problem_log.update(&problems);
-                lasting.iter().for_each(|problem| tracing::warn!("{}", problem.text));
-                over.iter().for_each(|with| tracing::info!("healthy again: {with}"));
+                for (board, problem_log) in seen.iter().zip(&mut logs) {
+                    let problems = board.loop_state().problems();
+                    let (lasting, over) = problem_log.update(&problems);
+                    lasting.iter().for_each(|problem| tracing::warn!(node = %board.node, "{}", problem.text));
+                    over.iter().for_each(|with| tracing::info!(node = %board.node, "healthy again: {with}"));
+                }
             }
         })
     })?;
-    Ok(board)
+    Ok(boards)
 }
 
 /// Tracks problems, so that each is logged once when it persists and once when it ends.

@@ -1,21 +1,24 @@
-//! Starts one node: binds its socket, recovers its state, and builds its driver.
+//! Starts nodes: binds their sockets, recovers their state, and builds their drivers.
 
 use crate::calls::{self, Calling};
 use crate::data_dir::{self, Sampler, Store, StoreError};
 use crate::deploy::names::Names;
-use crate::deploy::{Deployment, Durability, Syncs, directory};
+use crate::deploy::{Deployment, Durability, NodeProcess, Syncs, directory};
 use crate::driver::{Driver, Exit, Remote, Setting};
 use crate::observe::{EventFile, Observer, Subscription};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
+use crate::worker::{Station, Worker};
 use anabranch_core::host::{Config, STRANGERS, SpeculationConfig};
 use anabranch_core::link::directory::Directory;
 use anabranch_core::link::hello::Dialler;
-use anabranch_core::node::{Ids, Layout, Node, NodeIndex, NodePosition, Protocol, Setup};
+use anabranch_core::node::{Ids, Node, NodeIndex, NodePosition, Protocol, Setup};
 use anabranch_core::wal::{Catalog, RebuildError};
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, OnceLock};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::{fmt, io};
 
 /// Why a node or a cluster could not be started.
@@ -78,6 +81,22 @@ pub enum StartError {
     /// An operating system error.
     #[error("{0}")]
     Io(#[from] io::Error),
+}
+
+impl StartError {
+    /// The message without the node's name, for those who add it themselves.
+    pub(crate) fn without_node(&self) -> String {
+        use StartError::{Bind, PortInUse, Process, Store, Tls};
+        let text = self.to_string();
+        match self {
+            PortInUse { node, .. }
+            | Bind { node, .. }
+            | Store { node, .. }
+            | Tls { node, .. }
+            | Process { node, .. } => text[node.len() + 2..].to_string(),
+            _ => text,
+        }
+    }
 }
 
 /// Same as `Display`, because a `main` that returns this error prints it with `Debug`.
@@ -148,14 +167,6 @@ fn bind_free(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address)
 }
 
-/// A node's listen address: the one in the deployment, or else any free loopback port.
-pub(crate) fn address_of(deployment: &Deployment, layout: &Layout, position: NodePosition) -> SocketAddr {
-    let role = &deployment.roles[usize::from(position.role)];
-    let first = layout.first(position.role);
-    let at = (layout.index(position).0 - first) as usize;
-    role.addresses.get(at).copied().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)))
-}
-
 /// Validates a deployment before any node starts.
 pub(crate) fn check(protocol: &dyn Protocol, deployment: &Deployment) -> Result<(), StartError> {
     let mut problems = deployment.check(protocol);
@@ -172,30 +183,88 @@ pub(crate) fn security(deployment: &Deployment, node: NodeIndex) -> Result<Secur
         .map_err(|error| StartError::Tls { node: deployment.node_name(node), error })
 }
 
-#[expect(clippy::too_many_arguments, reason = "each is one decision of the caller's")]
-/// Builds a node's driver, and recovers the node from its WAL if it has one. `incarnation` is used only for nodes
-/// without a WAL.
-pub(crate) fn driver(
-    protocol: &Arc<dyn Protocol>,
-    deployment: &Deployment,
+/// What the nodes of one process share.
+pub(crate) struct Site {
+    pub protocol: Arc<dyn Protocol>,
+    pub deployment: Deployment,
+    /// Of all nodes, by number.
+    pub names: Arc<[String]>,
+    addresses: Arc<[SocketAddr]>,
+    /// Whether the process has other work than these nodes.
+    is_embedded: bool,
+    /// The most connections of clients at one worker.
+    guests: usize,
+}
+
+impl Site {
+    /// `process` has the nodes that run here.
+    pub fn new(
+        protocol: Arc<dyn Protocol>,
+        deployment: Deployment,
+        addresses: &[SocketAddr],
+        process: &NodeProcess,
+        is_embedded: bool,
+    ) -> Result<Site, StartError> {
+        let guests = room_for_clients(&deployment, process, addresses)?;
+        let (names, addresses) = (deployment.node_names().into(), addresses.into());
+        Ok(Site { protocol, deployment, names, addresses, is_embedded, guests })
+    }
+
+    /// Starts the worker of `nodes`, which share an address.
+    pub fn worker(&self, listener: TcpListener, nodes: &[NodeIndex]) -> io::Result<Worker> {
+        let (address, guests) =
+            (self.addresses[nodes[0].0 as usize], self.deployment.workers.as_ref().map(|_| self.guests));
+        let name = guests.map_or_else(
+            || self.names[nodes[0].0 as usize].clone(),
+            |_| format!("worker {}", address.port()),
+        );
+        Worker::spawn(&name, listener, address, nodes.to_vec(), guests)
+    }
+
+    /// Fails if a node that has run has lost its data directory. `has_run` is what the caller knows of that.
+    pub fn check_present(&self, node: NodeIndex, has_run: bool) -> Result<(), StartError> {
+        let position = self.deployment.layout().position(node).expect("a node of the layout");
+        data_dir::check_present(self.protocol.as_ref(), &self.deployment, position, has_run)
+            .map_err(|error| StartError::Store { node: self.names[node.0 as usize].clone(), error })
+    }
+
+    /// Builds a node's driver, and recovers the node from its WAL if it has one. `incarnation` is used only for nodes
+    /// without a WAL.
+    pub fn start(
+        &self,
+        worker: &Arc<Station>,
+        node: NodeIndex,
+        incarnation: u64,
+        observer: Option<Box<dyn Observer>>,
+    ) -> Result<Driver, StartError> {
+        let position = self.deployment.layout().position(node).expect("a node of the layout");
+        let start = AssertUnwindSafe(|| driver(self, worker, position, incarnation, observer));
+        catch_unwind(start).unwrap_or_else(|panic| {
+            let (node, reason) = (self.names[node.0 as usize].clone(), Exit::panicked(&*panic).to_string());
+            Err(StartError::Process { node, reason })
+        })
+    }
+}
+
+fn driver(
+    site: &Site,
+    worker: &Arc<Station>,
     position: NodePosition,
-    listener: TcpListener,
-    mut addresses: Vec<SocketAddr>,
     incarnation: u64,
-    shares_process: bool,
     observer: Option<Box<dyn Observer>>,
 ) -> Result<Driver, StartError> {
+    let Site { protocol, deployment, names, guests, .. } = site;
     // From here on, untrusted input can choose table keys, so seed the hashes with a secret.
     anabranch_core::tables::seed_hashes(RandomState::new().hash_one(0));
     let (layout, name) = (deployment.layout(), deployment.node_name(position));
     let security = security(deployment, layout.index(position))?;
-    let (hosts, own) = (Names::of(deployment), &mut addresses[layout.index(position).0 as usize]);
+    let (hosts, index, mut addresses) =
+        (Names::of(deployment), layout.index(position), site.addresses.clone());
     // A supervisor may have read the file while the node's name did not resolve, or had another address.
-    *own = hosts.locate(*own).unwrap_or(*own);
-    let guests = room_for_clients(&name, addresses.len())?;
+    let address = hosts.locate(addresses[index.0 as usize]).unwrap_or(addresses[index.0 as usize]);
     let failed = |error| StartError::Store { node: name.clone(), error };
-    // The WAL thread starts before the event loop that it wakes exists.
-    let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
+    let remote = worker.remote(index);
+    let waker = |remote: Remote| move || remote.wake();
     let mut unannounced = Directory::default();
     let mut opened = match deployment.durability {
         Durability::Off => {
@@ -209,12 +278,18 @@ pub(crate) fn driver(
             None
         }
         Durability::GroupCommit | Durability::Speculative => {
-            let is_here =
-                || data_dir::check_place(deployment, position, addresses[layout.index(position).0 as usize]);
+            let is_here = || data_dir::check_place(deployment, position, address);
             is_here().map_err(failed)?;
-            let to_wake = loop_to_wake.clone();
-            let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
-            let store = Store::open(protocol.as_ref(), deployment, position, wake).map_err(failed)?;
+            let journal = |options| worker.journal(index, &deployment.data_dir, names, options);
+            let store = Store::open(
+                protocol.as_ref(),
+                deployment,
+                position,
+                names.clone(),
+                waker(remote.clone()),
+                journal,
+            );
+            let store = store.map_err(failed)?;
             // Check again: this process may have stalled while the node was moved.
             unannounced = is_here().map_err(failed)?;
             Some(store)
@@ -252,16 +327,15 @@ pub(crate) fn driver(
         (None, Some(node_dir)) => Some(event_file(protocol.as_ref(), node_dir, &name, opened.as_mut())?),
         (observer, _) => observer,
     };
-    let names = deployment.node_names().into();
     let boot = crate::transport::fresh_boot();
-    let mut config = Config::new(protocol.as_ref(), &layout, position, names, incarnation, boot);
-    (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, guests);
+    let mut config = Config::new(protocol.as_ref(), &layout, position, names.clone(), incarnation, boot);
+    (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, *guests);
     config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
     config.deployment = deployment.id();
     let agreed = deployment.agreed_params(protocol.as_ref()).into_iter();
     config.agreed_params = agreed.fold(0, |all: u64, (_, hash)| all.rotate_left(7) ^ hash);
-    config.address = Some(addresses[config.me as usize]);
+    config.address = Some(address);
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
         config.has_diverged = store.has_diverged();
@@ -269,7 +343,9 @@ pub(crate) fn driver(
     }
     config.directory = deployment.directory()?;
     config.directory.merge(&unannounced);
-    directory::move_to(&config.directory, &mut addresses);
+    if !config.directory.changes().is_empty() {
+        directory::move_to(&config.directory, Arc::make_mut(&mut addresses));
+    }
     if config.directory.is_absent(layout.index(position).0) {
         tracing::info!(node = %name, "waiting to be added with `anabranch member add`");
     }
@@ -289,25 +365,22 @@ pub(crate) fn driver(
         addresses,
         names: hosts,
         drain: crate::rescale::drain::Drain::new(protocol.as_ref(), deployment, position),
-        directory: deployment.directory_file(position),
+        directory: deployment.directory_file(position, names.clone()),
         security,
-        shares_process,
+        is_embedded: site.is_embedded,
+        worker: worker.clone(),
         store: opened,
         sampler,
-        calling: Calling::start(protocol, position, deployment.id(), &name, {
-            let to_wake = loop_to_wake.clone();
-            move || to_wake.get().into_iter().for_each(Remote::wake)
-        })?,
+        calling: Calling::start(protocol, position, deployment.id(), &name, waker(remote.clone()))?,
+        remote,
         subscription: observer.map(|observer| Subscription::new(protocol.as_ref(), position, observer)),
         traces,
     };
-    let driver = Driver::new(config, setting, node, listener).map_err(|exit| match exit {
+    Driver::new(config, setting, node).map_err(|exit| match exit {
         Exit::Store(error) => failed(error),
         Exit::Io(error) => StartError::Io(error),
         other => StartError::Process { node: name.clone(), reason: other.to_string() },
-    })?;
-    loop_to_wake.get_or_init(|| driver.remote());
-    Ok(driver)
+    })
 }
 
 /// Opens the file that receives a node's durable events.
@@ -355,21 +428,31 @@ pub fn raise_file_limit() -> Option<nix::sys::resource::rlim_t> {
     Some(setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard))
 }
 
-/// Raises the limit of open files, and returns how many clients may connect. Descriptors are reserved for all other
-/// kinds of connection, so that the WAL can always open a file.
-fn room_for_clients(node: &str, nodes: usize) -> Result<usize, StartError> {
-    /// Descriptors for the WAL, the event loops and the program's own files.
+/// Raises the limit of open files, and returns how many clients may connect to each worker. Descriptors are reserved
+/// for all other kinds of connection, so that the WALs can always open a file.
+fn room_for_clients(
+    deployment: &Deployment,
+    process: &NodeProcess,
+    addresses: &[SocketAddr],
+) -> Result<usize, StartError> {
+    /// Descriptors for a WAL, the event loops and the program's own files, and for the WAL of each further node.
     const OWN: usize = 56;
+    const PER_NODE: usize = 6;
     const FEWEST_CLIENTS: usize = 16;
     let Some(most) = raise_file_limit() else { return Ok(usize::MAX) };
-    let reserved = OWN + 2 * nodes + STRANGERS + crate::monitor::http::CONNECTIONS;
-    let room = usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(reserved);
+    let (peers, workers) = (BTreeSet::from_iter(addresses).len(), process.workers.len());
+    // A worker's strangers may wait for their preambles, or be trunks.
+    let strangers = if deployment.workers.is_some() { 2 * STRANGERS + 2 * PER_NODE } else { STRANGERS };
+    let further = if deployment.durability == Durability::Off { 0 } else { process.nodes().len() - 1 };
+    let reserved =
+        OWN + PER_NODE * further + workers * (2 * peers + strangers) + crate::monitor::http::CONNECTIONS;
+    let room = usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(reserved) / workers;
     if room < FEWEST_CLIENTS {
-        let least = reserved + FEWEST_CLIENTS;
+        let least = reserved + workers * FEWEST_CLIENTS;
         let reason = format!(
             "it may open {most} files, and needs {least} at least: raise the limit (`ulimit -n`, `LimitNOFILE`)"
         );
-        return Err(StartError::Process { node: node.into(), reason });
+        return Err(StartError::Process { node: process.name.clone(), reason });
     }
     Ok(room)
 }

@@ -2,12 +2,16 @@
 //! [`session`](anabranch_core::link) defines what is sent, and how streams survive broken connections.
 
 pub(crate) mod channel;
+pub(crate) mod preamble;
 mod proof;
 #[cfg_attr(not(feature = "tls"), path = "transport/plain.rs")]
 pub(crate) mod tls;
 
 use anabranch_core::host::{Fill, Sock};
+use anabranch_core::link::hello::{Dialler, Refusal};
+use anabranch_core::link::mux;
 use std::io::{self, ErrorKind, IoSlice};
+use std::sync::Arc;
 
 /// A node's connection, or a load client's.
 #[derive(Debug)]
@@ -38,6 +42,47 @@ impl Sock for Tcp {
     }
     fn other_end(&self) -> Option<std::net::SocketAddr> {
         self.0.peer_addr().ok()
+    }
+}
+
+/// A node's end of a connection.
+pub(crate) enum Socket {
+    /// A connection of its own. A worker counts those that it has accepted by their clones of one `Arc`.
+    Own(Tcp, #[expect(dead_code, reason = "only counted")] Option<Arc<()>>),
+    Shared(mux::Channel),
+}
+
+impl Socket {
+    #[inline(always)]
+    fn sock(&mut self) -> &mut dyn Sock {
+        match self {
+            Socket::Own(tcp, _) => tcp,
+            Socket::Shared(channel) => channel,
+        }
+    }
+}
+
+impl Sock for Socket {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.sock().read(into)
+    }
+    fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
+        self.sock().append(to)
+    }
+    fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.sock().write(from)
+    }
+    fn connected(&mut self) -> io::Result<bool> {
+        self.sock().connected()
+    }
+    fn permits(&self, who: Dialler) -> Result<(), Refusal> {
+        if let Socket::Shared(channel) = self { channel.permits(who) } else { Ok(()) }
+    }
+    fn other_end(&self) -> Option<std::net::SocketAddr> {
+        match self {
+            Socket::Own(tcp, _) => tcp.other_end(),
+            Socket::Shared(channel) => channel.other_end(),
+        }
     }
 }
 

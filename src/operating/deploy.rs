@@ -4,7 +4,7 @@ pub(crate) mod warnings;
 
 use crate::Protocols;
 use crate::args::{Deploy, Format};
-use crate::deployment::{enter_environment, installation, load, nodes as find, shared};
+use crate::deployment::{enter_environment, installation, load, process, shared};
 use crate::exit::{Exit, OrUsage, Result};
 use crate::operating::platform;
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -54,7 +54,11 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     }
     let mut chosen = Vec::new();
     for name in &args.nodes {
-        chosen.extend(find(&deployment, Some(name))?);
+        let nodes = process(protocol, &deployment, name)?.nodes();
+        // A host is ready without the nodes of its empty member slots.
+        let members =
+            Vec::from_iter(deployment.present_nodes().into_iter().filter(|node| nodes.contains(node)));
+        chosen.extend(if members.is_empty() { nodes } else { members });
     }
     // A second supervisor would overwrite the first one's running file, and tools would no longer find its nodes.
     let lock = File::open(&args.deployment).ok().filter(|_| chosen.is_empty());
@@ -288,31 +292,38 @@ impl Report {
                 self.print(json!({ "event": "ready", "node": node }), || format!("{node} is ready"));
                 self.awaited.iter_mut().for_each(|awaited| _ = awaited.remove(&node));
             }
+            Event::Progress(Progress::Down { node, how, after }) => {
+                self.ended(&node, std::slice::from_ref(&node), &how, after, &[])
+            }
             Event::Ended(ended, follows) => {
                 let (after, with) = follows.map_or_else(Default::default, |f| (f.after, f.with));
-                let with: Vec<String> = with.iter().map(|&n| self.deployment.node_name(n)).collect();
-                self.starting.retain(|node| *node != ended.name && !with.contains(node));
-                let value = json!({
-                    "event": "ended", "node": ended.name, "how": ended.how, "restart_in_s": after.as_secs(),
-                    "with": with,
-                });
-                self.print(value, || {
-                    let with = if with.is_empty() {
-                        String::new()
-                    } else {
-                        format!(", together with {} (shared fate)", with.join(", "))
-                    };
-                    let when = match after.as_secs() {
-                        0 => "now".to_string(),
-                        seconds => format!("in {seconds} s"),
-                    };
-                    format!("{} exited: {}; restarting {when}{with}", ended.name, ended.how)
-                });
-                let fate = format!("it shares fate with {}, which exited", ended.name);
-                self.running.down.extend(with.into_iter().map(|other| (other, fate.clone())));
-                self.running.down.insert(ended.name, ended.how);
+                let names =
+                    |nodes: &[NodeIndex]| Vec::from_iter(nodes.iter().map(|&n| self.deployment.node_name(n)));
+                let (nodes, with) = (names(&ended.nodes), names(&with));
+                self.ended(&ended.name, &nodes, &ended.how, after, &with);
             }
         }
+    }
+
+    /// Reports the exit of a node or a host. It had these `nodes`, and those `with` share their fate.
+    fn ended(&mut self, name: &str, nodes: &[String], how: &str, after: Duration, with: &[String]) {
+        self.starting.retain(|node| !nodes.contains(node) && !with.contains(node));
+        let value = json!({ "event": "ended", "node": name, "how": how, "restart_in_s": after.as_secs(), "with": with });
+        self.print(value, || {
+            let with = if with.is_empty() {
+                String::new()
+            } else {
+                format!(", together with {} (shared fate)", with.join(", "))
+            };
+            let when = match after.as_secs() {
+                0 => "now".to_string(),
+                seconds => format!("in {seconds} s"),
+            };
+            format!("{name} exited: {how}; restarting {when}{with}")
+        });
+        let fate = format!("it shares fate with {name}, which exited");
+        self.running.down.extend(with.iter().map(|other| (other.clone(), fate.clone())));
+        self.running.down.extend(nodes.iter().map(|node| (node.clone(), how.to_string())));
     }
 
     fn print(&self, mut value: Value, text: impl Fn() -> String) {

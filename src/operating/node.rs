@@ -1,8 +1,8 @@
-//! `anabranch node`: runs one node of a deployment.
+//! `anabranch node`: runs one node of a deployment, or with `workers` one host.
 
 use crate::Protocols;
 use crate::args::{Format, Node};
-use crate::deployment::{enter_environment, load, nodes, shared};
+use crate::deployment::{enter_environment, load, process, shared};
 use crate::exit::{Exit, Result, usage};
 use anabranch::launch;
 use anabranch::logging::{self, LogFormat};
@@ -15,14 +15,13 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
     start_logs(args.log)?;
     let (Some(file), Some(name)) = (&args.deployment, &args.node) else { launched(protocols) };
     let (protocol, deployment) = load(file, protocols)?;
-    let index = nodes(&deployment, Some(name))?[0];
-    let position = deployment.layout().position(index).expect("an index of this layout");
+    let process = process(protocol, &deployment, name)?;
     // Kubernetes cannot run `init` on a volume before its pod, so at the first installation its pods get a deadline.
     let deadline = std::env::var("ANABRANCH_INIT_UNTIL").ok().and_then(|seconds| seconds.parse().ok());
     if deadline.is_some_and(|seconds| UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() < seconds)) {
-        anabranch::found(protocol, &deployment, &[index])?;
+        anabranch::found(protocol, &deployment, &process.nodes())?;
     }
-    let exited = launch::run_node(shared(protocol), &deployment, position, args.listen);
+    let exited = launch::run_node(shared(protocol), &deployment, &process, args.listen);
     logging::flush();
     match exited? {
         anabranch::Exit::Stopped => Ok(Exit::Ok),

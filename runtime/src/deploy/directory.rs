@@ -13,6 +13,7 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 impl Deployment {
     /// Whether `node`'s member slot starts empty. Such a node joins with `anabranch member add`.
@@ -73,8 +74,10 @@ impl Deployment {
         let mut directory = self.directory()?;
         for (node, address) in (0..).zip(self.addresses().unwrap_or_default()) {
             if directory.address(node).is_some_and(|old| old.ip().is_loopback())
-                && let Some(file) =
-                    self.layout().position(NodeIndex(node)).and_then(|position| self.directory_file(position))
+                && let Some(file) = self
+                    .layout()
+                    .position(NodeIndex(node))
+                    .and_then(|position| self.directory_file(position, self.node_names().into()))
             {
                 directory.readdress(node, address);
                 file.keep(&directory)?;
@@ -98,9 +101,13 @@ impl Deployment {
     }
 
     /// The file in which a node stores its view of the membership, unless durability is off.
-    pub(crate) fn directory_file(&self, position: NodePosition) -> Option<DirectoryFile> {
+    pub(crate) fn directory_file(
+        &self,
+        position: NodePosition,
+        names: Arc<[String]>,
+    ) -> Option<DirectoryFile> {
         let path = self.data_dir.join(format!("{}.directory", self.node_name(position)));
-        (self.durability != Durability::Off).then(|| DirectoryFile { path, names: self.node_names() })
+        (self.durability != Durability::Off).then_some(DirectoryFile { path, names })
     }
 
     /// The names of all nodes, by number.
@@ -113,7 +120,7 @@ impl Deployment {
 pub(crate) struct DirectoryFile {
     path: PathBuf,
     /// All node names, by node number.
-    names: Vec<String>,
+    names: Arc<[String]>,
 }
 
 impl DirectoryFile {

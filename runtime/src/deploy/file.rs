@@ -53,7 +53,9 @@ pub use resources::Resources;
 
 use super::error::{DeployError, DeployErrorKind, DeployErrors};
 use super::param::{self, kind};
-use super::{Deployment, DeploymentFile, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions, Workers};
+use super::{
+    Deployment, DeploymentFile, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions, Workers,
+};
 use anabranch_core::node::{NodeIndex, Protocol};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -419,7 +421,10 @@ impl Parser<'_> {
         };
         let roles = table_of(top, "roles").into_iter().flat_map(entries);
         let weights = roles.filter_map(|(name, role)| {
-            Some((name.get().to_string(), positive("weight", role.as_table_like()?.get("weight")?, 1_000_000)?))
+            Some((
+                name.get().to_string(),
+                positive("weight", role.as_table_like()?.get("weight")?, 1_000_000)?,
+            ))
         });
         let weights = weights.collect();
         Some(Workers { per_host: positive("workers", top.get("workers")?, 1024)?, weights })
@@ -436,7 +441,10 @@ impl Parser<'_> {
                 let name = deployment.node_name(NodeIndex(layout.first(number as u16) + i as u32));
                 if let Some(other) = seen.insert(*address, name.clone()) {
                     let span = items.and_then(|a| a.get(i)).and_then(Value::span);
-                    let help = Some("give every node an address of its own, or set `workers` to let them share a thread".into());
+                    let help = Some(
+                        "give every node an address of its own, or set `workers` to let them share a thread"
+                            .into(),
+                    );
                     let address = deployment.written_address(*address);
                     self.error(span, format!("`{name}` has the same address as `{other}`: {address}"), help);
                 }

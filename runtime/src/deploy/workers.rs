@@ -61,7 +61,11 @@ impl Deployment {
     pub(crate) fn given_addresses(&self) -> Vec<SocketAddr> {
         let any = std::iter::repeat(SocketAddr::from(([127, 0, 0, 1], 0)));
         let of_role = self.roles.iter().map(|role| {
-            role.addresses.iter().copied().chain(any.clone()).take((role.instances * role.partitions) as usize)
+            role.addresses
+                .iter()
+                .copied()
+                .chain(any.clone())
+                .take((role.instances * role.partitions) as usize)
         });
         of_role.flatten().collect()
     }

@@ -7,7 +7,7 @@
 use super::Driver;
 use crate::calls::Calling;
 use crate::data_dir::Store;
-use crate::metrics::{DiskStats, NodeStats, PeerStats, cpu_us, rss_bytes};
+use crate::metrics::{DiskStats, NodeStats, PeerStats, Usage};
 use anabranch_core::data::Schema;
 use anabranch_core::host::PeerStatus;
 use anabranch_core::value::Value;
@@ -29,7 +29,11 @@ impl Driver {
     pub(super) fn answer(&mut self, question: &str, now: Duration) -> Vec<u8> {
         let words: Vec<&str> = question.split(' ').collect();
         match words[..] {
-            ["stats"] => response(0, &serde_json::to_vec(&self.stats(now)).expect("counters are plain data")),
+            ["stats"] => response(
+                0,
+                &serde_json::to_vec(&self.stats(now, Usage::now(self.is_embedded)))
+                    .expect("counters are plain data"),
+            ),
             ["met"] => {
                 let met = self.peers.iter().filter(|peer| self.host.has_met(**peer));
                 response(
@@ -83,8 +87,10 @@ impl Driver {
     }
 
     #[cold]
-    pub(super) fn stats(&self, now: Duration) -> NodeStats {
-        let (cpu_user_us, cpu_system_us) = cpu_us(self.shares_process);
+    pub(super) fn stats(&self, now: Duration, usage: Usage) -> NodeStats {
+        let Usage { cpu_us: (cpu_user_us, cpu_system_us), thread_cpu_us, rss_bytes } = usage;
+        let network = &self.host.outside.worker.network;
+        let worker = network.trunks.is_some().then_some(network.address);
         let mut counters = self.host.counted();
         let seen: Vec<PeerStatus<'_>> = self.peers.iter().map(|&node| self.host.peer(node, now)).collect();
         let store = self.host.outside.store.as_ref();
@@ -98,11 +104,13 @@ impl Driver {
             ready: self.host.is_ready(),
             waiting: self.host.is_waiting() && self.host.missing_members().is_empty(),
             uptime_ms: now.as_millis() as u64,
-            clock_ms: self.now().1,
+            clock_ms: self.clock_ms(now),
             cpu_user_us,
             cpu_system_us,
             slowed_cpu_ns: crate::slow::charged().as_nanos() as u64,
-            rss_bytes: rss_bytes(),
+            worker,
+            worker_cpu_us: worker.map_or(0, |_| thread_cpu_us),
+            rss_bytes,
             pid: std::process::id(),
             peers: seen.iter().filter(|seen| !seen.absent).map(peer).collect(),
             absent: seen.iter().filter(|seen| seen.absent).map(|seen| seen.name.to_string()).collect(),

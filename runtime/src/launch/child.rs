@@ -1,19 +1,22 @@
-//! The node process, which runs under a supervisor or by itself.
+//! The process of a node or of a host, which runs under a supervisor or by itself.
 
-use super::incarnations::{Handle, Incarnations};
+use super::nodes::{Nodes, Notice, Report};
 use super::spec::Spec;
-use crate::deploy::Deployment;
+use crate::deploy::{Deployment, NodeProcess};
 use crate::driver::Exit;
 use crate::monitor::Board;
-use crate::start::{self, StartError};
-use crate::{data_dir, logging, monitor};
-use anabranch_core::node::{NodePosition, Protocol};
+use crate::start::{self, Site, StartError};
+use crate::worker::Worker;
+use crate::{logging, monitor};
+use anabranch_core::node::{NodeIndex, Protocol};
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Runs one node under a supervisor, which controls it over standard input and output. Returns the exit code. `find`
+/// Runs a process under a supervisor, which controls it over standard input and output. Returns the exit code. `find`
 /// looks up this program's protocols by name.
 pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
     let why = match launched(&find) {
@@ -21,12 +24,13 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
         Ok(exit) => {
             match &exit {
                 Exit::Evicted { .. } => print_line("behind"),
-                Exit::Superseded { by } if by == anabranch_core::host::DEPLOYMENT => print_line("left"),
+                _ if exit.has_left() => print_line("left"),
                 _ => {}
             }
             exit.to_string()
         }
-        Err(error) => error.to_string(),
+        // The supervisor adds the name.
+        Err(error) => error.downcast_ref().map_or_else(|| error.to_string(), StartError::without_node),
     };
     logging::flush();
     print_line(&format!("failed {}", one_line(&why)));
@@ -41,105 +45,108 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
     let protocol =
         find(&spec.protocol).ok_or_else(|| format!("this program has no protocol `{}`", spec.protocol))?;
     let deployment = spec.deployment(protocol.as_ref()).ok_or("the supervisor runs a different version")?;
-    let position = deployment.find_node(&spec.node_name).ok_or("the supervisor runs a different version")?;
-    let address = start::address_of(&deployment, &deployment.layout(), position);
+    let (process, given) = (&spec.process, deployment.given_addresses());
     let timeout = Duration::from_secs(if spec.has_run { 5 } else { 0 });
-    logging::name(&spec.node_name);
     // Set the name that `top` shows, where the system allows it.
-    let _ = std::fs::write("/proc/self/comm", &spec.node_name);
-    let board = monitor::start(spec.monitor)?;
-    let listener = bind_with_retries(&deployment, &spec.node_name, address, timeout)
-        .map_err(|e| without_name(&e, &spec.node_name))?;
-    let at = start::bound(&listener, address)?;
-    print_line(&format!("listening {at}"));
-    // The supervisor may stop this node while it waits for another node's address.
+    let _ = std::fs::write("/proc/self/comm", &process.name);
+    let boards = start_monitor(&deployment, process, spec.monitor)?;
+    let (mut listeners, mut bound) = (Vec::new(), BTreeMap::new());
+    for nodes in &process.workers {
+        let address = given[nodes[0].0 as usize];
+        let listener = bind_with_retries(&deployment, &process.name, address, timeout)?;
+        let at = start::bound(&listener, address)?.to_string();
+        bound.extend(nodes.iter().map(|node| (*node, at.clone())));
+        listeners.push(listener);
+    }
+    print_line(&format!("listening {}", Vec::from_iter(bound.into_values()).join(" ")));
+    // The supervisor may stop this process while it waits for another node's address.
     let Some(peers) = lines.next() else { return Ok(Exit::Stopped) };
     let peers = peers.strip_prefix("peers ").ok_or("the supervisor runs a different version")?;
-    let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
-    let peers = peers?;
-    data_dir::check_present(protocol.as_ref(), &deployment, position, spec.has_run)?;
-    let handle = Handle::default();
-    let node = Incarnations {
-        protocol: &protocol,
-        deployment: &deployment,
-        position,
-        listener,
-        addresses: peers,
-        board: board.clone(),
-        handle: handle.clone(),
-        number: spec.incarnation,
-    };
-    // The supervisor reports why a node is down, so do not wait for long.
-    let driver =
-        node.start_when_founded(Duration::from_secs(3)).map_err(|e| without_name(&e, &spec.node_name))?;
-    print_line("runs");
-    // The end of standard input stops the node.
-    let stopper = handle.clone();
+    let peers: Vec<SocketAddr> = peers.split(' ').map(str::parse).collect::<Result<_, _>>()?;
+    let (site, (notify, notices)) = (Site::new(protocol, deployment, &peers, process, false)?, channel());
+    let workers = start_workers(&site, process, listeners)?;
+    let mut nodes = Nodes::new(site, workers, &boards, notify.clone(), spec.incarnation, spec.has_run);
+    // The supervisor reports why a node is down.
+    nodes.gives_up = true;
+    // The end of standard input stops the nodes.
     std::thread::spawn(move || {
         for factor in lines.filter_map(|line| line.strip_prefix("slow ")?.parse().ok()) {
             crate::slow::set(factor);
-            stopper.wake();
+            let _ = notify.send(Notice::Slowed);
         }
-        stopper.stop();
+        let _ = notify.send(Notice::Stop);
     });
-    when_ready(handle, board, || print_line("ready"));
-    Ok(node.run(driver, || print_line("reset")).map_err(|e| without_name(&e, &spec.node_name))?)
+    let report = |report: Report<'_>| match report {
+        Report::Runs => print_line("runs"),
+        Report::Ready(node) => print_line(&format!("ready {}", node.0)),
+        Report::Reset => print_line("reset"),
+        Report::Down(node, why, after) => {
+            print_line(&format!("down {} {} {}", node.0, after.as_secs(), one_line(why)));
+        }
+    };
+    Ok(nodes.run(&notices, &report)?)
 }
 
-/// Calls `notify` once the node has connected to all its peers, or is ready without some of them.
-fn when_ready(handle: Handle, board: Arc<Board>, notify: impl FnOnce() + Send + 'static) {
-    std::thread::spawn(move || {
-        // This is usually quick, but may never happen if most nodes are down.
-        let mut pause = Duration::from_millis(1);
-        while !handle.is_ready() && !board.is_ready() {
-            std::thread::sleep(pause);
-            pause = (pause * 5 / 4).min(Duration::from_millis(200));
-        }
-        notify();
-    });
+fn start_monitor(
+    deployment: &Deployment,
+    process: &NodeProcess,
+    address: Option<SocketAddr>,
+) -> io::Result<Vec<Arc<Board>>> {
+    if deployment.workers.is_none() {
+        logging::name(&process.name);
+    }
+    monitor::start(address, process.nodes().into_iter().map(|node| deployment.node_name(node)))
 }
 
-/// Runs one node until SIGINT or SIGTERM. The deployment must have all addresses.
+fn start_workers(site: &Site, process: &NodeProcess, listeners: Vec<TcpListener>) -> io::Result<Vec<Worker>> {
+    listeners
+        .into_iter()
+        .zip(&process.workers)
+        .map(|(listener, nodes)| site.worker(listener, nodes))
+        .collect()
+}
+
+/// Runs one process of a deployment until SIGINT or SIGTERM. The deployment must have all addresses. After any other
+/// exit than [`Exit::Stopped`], the caller must end the process.
 ///
-/// The node binds its address in the deployment, or `listen` if traffic to that address arrives elsewhere. A node
-/// without a WAL takes its incarnation from the clock.
+/// Each worker binds its address in the deployment, or `listen` if traffic to that address arrives elsewhere. With
+/// `workers`, each keeps its port. A node without a WAL takes its incarnation from the clock.
 pub fn run_node(
     protocol: Arc<dyn Protocol>,
     deployment: &Deployment,
-    position: NodePosition,
+    process: &NodeProcess,
     listen: Option<SocketAddr>,
 ) -> Result<Exit, StartError> {
     // As process 1 of a container, the node would ignore signals that have no handler.
-    let handle = Handle::default();
-    stop_on_signals(handle.clone())?;
+    let (notify, notices) = channel();
+    stop_on_signals(notify.clone())?;
     start::check(protocol.as_ref(), deployment)?;
-    let name = deployment.node_name(position);
     if let Some(problem) = deployment.lacks_addresses("nodes that are started singly") {
         return Err(StartError::Invalid(vec![problem]));
     }
-    let deployment = &Deployment { secret: deployment.create_secret()?, ..deployment.clone() };
-    let addresses = deployment.addresses().unwrap_or_default();
-    logging::name(&name);
-    let board = monitor::start(deployment.monitor_address(deployment.layout().index(position)))?;
-    let own = addresses[deployment.layout().index(position).0 as usize];
-    let listener =
-        listen.map_or_else(|| start::listen(deployment, &name, own), |at| start::bind(&name, at))?;
-    let node = Incarnations {
-        protocol: &protocol,
-        deployment,
-        position,
-        listener,
-        addresses,
-        board: board.clone(),
-        handle: handle.clone(),
-        number: clock_incarnation(),
+    let deployment = Deployment { secret: deployment.create_secret()?, ..deployment.clone() };
+    let (addresses, is_shared) = (deployment.addresses().unwrap_or_default(), deployment.workers.is_some());
+    let boards = start_monitor(&deployment, process, deployment.monitor_address(process.workers[0][0]))?;
+    let bind = |nodes: &Vec<NodeIndex>| match (listen, addresses[nodes[0].0 as usize]) {
+        (Some(at), own) if is_shared => start::bind(&process.name, SocketAddr::new(at.ip(), own.port())),
+        (Some(at), _) => start::bind(&process.name, at),
+        (None, own) => start::listen(&deployment, &process.name, own),
     };
-    let driver = node.start_when_founded(Duration::MAX)?;
-    when_ready(handle, board, || tracing::info!("ready"));
-    node.run(driver, || {})
+    let listeners = process.workers.iter().map(bind).collect::<Result<_, _>>()?;
+    let site = Site::new(protocol, deployment, &addresses, process, false)?;
+    let (workers, names) = (start_workers(&site, process, listeners)?, site.names.clone());
+    let name = |node: NodeIndex| is_shared.then(|| tracing::field::display(&names[node.0 as usize]));
+    let report = |report: Report<'_>| match report {
+        Report::Runs | Report::Reset => {}
+        Report::Ready(node) => tracing::info!(node = name(node), "ready"),
+        Report::Down(node, why, after) => {
+            tracing::error!(node = name(node), "is down, and starts again in {} s: {why}", after.as_secs());
+        }
+    };
+    Nodes::new(site, workers, &boards, notify, clock_incarnation(), false).run(&notices, &report)
 }
 
-fn stop_on_signals(handle: Handle) -> io::Result<()> {
+fn stop_on_signals(notify: Sender<Notice>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (interrupt, terminate) = {
         use tokio::signal::unix::{SignalKind, signal};
@@ -149,25 +156,17 @@ fn stop_on_signals(handle: Handle) -> io::Result<()> {
     std::thread::spawn(move || {
         runtime.block_on(async move {
             let (mut interrupt, mut terminate) = (interrupt, terminate);
-            let mut asked = false;
-            loop {
+            for _ in 0..2 {
                 tokio::select! {
                     _ = interrupt.recv() => {}
                     _ = terminate.recv() => {}
                 }
-                // Exit on the second signal: a hung disk or a lost log service would block forever. As in a crash, no
-                // acknowledged write is lost.
-                if asked {
-                    std::process::exit(3);
-                }
-                // Recovery may take long, and may be interrupted at any point.
-                if !handle.has_started() {
-                    std::process::exit(0);
-                }
-                asked = true;
-                handle.stop();
+                let _ = notify.send(Notice::Stop);
             }
-        });
+            // Exit on the second signal: a hung disk or a lost log service would block forever. As in a crash, no
+            // acknowledged write is lost.
+            std::process::exit(3);
+        })
     });
     Ok(())
 }
@@ -195,12 +194,6 @@ fn bind_with_retries(
             other => return other,
         }
     }
-}
-
-/// Strips the node's name from an error message, since the supervisor adds it.
-fn without_name(error: &StartError, name: &str) -> String {
-    let text = error.to_string();
-    text.strip_prefix(&format!("{name}: ")).map(str::to_string).unwrap_or(text)
 }
 
 fn one_line(text: &str) -> String {

@@ -1,4 +1,4 @@
-//! The supervisor's handle to one node's process.
+//! The supervisor's handle to one process.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -7,7 +7,7 @@ use std::sync::mpsc::Sender;
 
 /// A line of a process's output. `line` is `None` when the output closes, which means that the process has exited.
 pub(super) struct OutputLine {
-    pub node: usize,
+    pub process: usize,
     /// The process's incarnation, since lines from a killed process may still be in flight.
     pub incarnation: u64,
     pub line: Option<String>,
@@ -20,8 +20,6 @@ pub(super) enum Stage {
     Listening,
     /// The process has been sent the other nodes' addresses.
     Introduced,
-    /// The node has recovered, and has connected to all its peers.
-    Ready,
 }
 
 pub(super) struct Process {
@@ -37,7 +35,7 @@ impl Process {
     pub fn start(
         mut command: Command,
         first: &str,
-        node: usize,
+        number: usize,
         incarnation: u64,
         heard: Sender<OutputLine>,
     ) -> io::Result<Process> {
@@ -45,13 +43,13 @@ impl Process {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()?;
         let output = child.stdout.take().expect("standard output is piped");
         let mut process = Process { input: child.stdin.take(), child, stage: Stage::Started, reason: None };
-        let reader = std::thread::Builder::new().name(format!("output of {node}"));
+        let reader = std::thread::Builder::new().name(format!("output of {number}"));
         let reader = reader.spawn(move || {
             let lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
             let lines = lines.map(|line| Some(String::from_utf8_lossy(&line).into_owned()));
             for line in lines.chain([None]) {
                 // Keep reading even without a receiver: a full pipe would block the node.
-                let _ = heard.send(OutputLine { node, incarnation, line });
+                let _ = heard.send(OutputLine { process: number, incarnation, line });
             }
         });
         if let Err(error) = reader {

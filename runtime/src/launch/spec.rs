@@ -1,7 +1,9 @@
 //! The configuration that a supervisor sends to a node process, as one line of JSON.
 
 use crate::deploy::names::Names;
-use crate::deploy::{Deployment, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions};
+use crate::deploy::{
+    Deployment, Durability, Limits, NodeProcess, RoleDeployment, Secret, Syncs, TraceOptions, Workers,
+};
 use anabranch_core::node::Protocol;
 use anabranch_core::wire::Reader;
 use serde::{Deserialize, Serialize};
@@ -12,15 +14,15 @@ use std::path::PathBuf;
 /// Instances, partitions, addresses, durability and spare instances of a role.
 type Role = (u32, u32, Vec<SocketAddr>, Option<Durability>, u32);
 
-/// A deployment, and the node's member slot in it.
+/// A deployment, and the nodes that the process runs.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Spec {
     name: String,
     pub protocol: String,
-    #[serde(rename = "seat")]
-    pub node_name: String,
+    pub process: NodeProcess,
+    workers: Option<Workers>,
     pub incarnation: u64,
-    /// Whether the supervisor has seen the node run.
+    /// Whether the supervisor has seen the nodes run.
     #[serde(default)]
     pub has_run: bool,
     roles: Vec<Role>,
@@ -49,7 +51,7 @@ impl Spec {
     pub fn new(
         protocol: &dyn Protocol,
         deployment: &Deployment,
-        node_name: &str,
+        process: NodeProcess,
         incarnation: u64,
         monitor: Option<SocketAddr>,
     ) -> Spec {
@@ -68,7 +70,8 @@ impl Spec {
         Spec {
             name: deployment.name.clone(),
             protocol: deployment.protocol.clone(),
-            node_name: node_name.to_string(),
+            process,
+            workers: deployment.workers.clone(),
             incarnation,
             has_run: false,
             roles,
@@ -117,6 +120,7 @@ impl Spec {
             protocol: self.protocol.clone(),
             file: None,
             roles: protocol.roles.iter().zip(&self.roles).map(role).collect(),
+            workers: self.workers.clone(),
             params,
             durability: self.durability,
             data_dir: self.data_dir.clone(),

@@ -43,7 +43,7 @@ impl Supervised {
         Ok(Supervised::of(&all, cluster))
     }
 
-    /// Like [`Supervised::new`], for `nodes` only. Other supervisors start the rest, on this host or others.
+    /// Like [`Supervised::new`], for the processes of `nodes` only. Other supervisors start the rest, on this host or others.
     pub fn some(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
@@ -60,8 +60,9 @@ impl Supervised {
     }
 
     fn of(nodes: &[NodeIndex], cluster: Cluster) -> Supervised {
+        let nodes = cluster.first_nodes(nodes);
         let local_members = |&node: &NodeIndex| -> Vec<NodeIndex> {
-            cluster.fate_of(node).into_iter().filter(|member| nodes.contains(member)).collect()
+            cluster.restart_group(node).into_iter().filter(|member| nodes.contains(member)).collect()
         };
         let supervisor = Supervisor::new(nodes.iter().map(local_members).collect::<BTreeSet<_>>());
         Supervised { cluster, supervisor, began: Instant::now(), stopped: Vec::new() }
@@ -74,17 +75,17 @@ impl Supervised {
                 Order::Start(node) => self.cluster.start(node),
                 Order::Stop(node) => {
                     self.stopped.push(node);
-                    self.cluster.nodes[node.0 as usize].process.iter_mut().for_each(Process::kill);
+                    self.cluster.slot(node).process.iter_mut().for_each(Process::kill);
                 }
             }
         }
         self.cluster.hear(timeout, &mut |progress| notify(Event::Progress(progress)));
         for ended in self.cluster.take_ended() {
-            let slot = &mut self.cluster.nodes[ended.node.0 as usize];
+            let slot = self.cluster.slot(ended.node);
+            let given_up = std::mem::take(&mut slot.given_up);
             if std::mem::take(&mut slot.has_left) {
                 self.supervisor.left(ended.node);
             }
-            let given_up = std::mem::take(&mut slot.given_up);
             let follows = self.supervisor.ended(ended.node, given_up, self.began.elapsed());
             match self.stopped.iter().position(|node| *node == ended.node) {
                 Some(at) => drop(self.stopped.swap_remove(at)),

@@ -2,6 +2,7 @@
 //! response.
 
 use super::{Board, LoopState};
+use crate::metrics::NotReady;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of connections. A new one evicts the oldest, so that slow clients cannot lock out a probe.
 pub(crate) const CONNECTIONS: usize = 32;
 
-pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
+pub(super) async fn serve(address: SocketAddr, boards: Arc<[Arc<Board>]>) {
     let listener = listen(address).await;
     let mut in_flight: VecDeque<JoinHandle<_>> = VecDeque::new();
     loop {
@@ -34,8 +35,9 @@ pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
             // The socket closes only when the task has finished.
             let _ = oldest.await;
         }
-        let board = board.clone();
-        let task = tokio::spawn(async move { tokio::time::timeout(TIMEOUT, converse(socket, &board)).await });
+        let boards = boards.clone();
+        let task =
+            tokio::spawn(async move { tokio::time::timeout(TIMEOUT, converse(socket, &boards)).await });
         in_flight.push_back(task);
     }
 }
@@ -59,14 +61,15 @@ async fn listen(address: SocketAddr) -> TcpListener {
     }
 }
 
-async fn converse(mut socket: TcpStream, board: &Board) -> io::Result<()> {
+async fn converse(mut socket: TcpStream, boards: &[Arc<Board>]) -> io::Result<()> {
     let mut input = Vec::new();
     while !complete(&input) && input.len() < HEAD {
         if socket.read_buf(&mut input).await? == 0 {
             return Ok(());
         }
     }
-    socket.write_all(answer(&input, &board.loop_state()).as_bytes()).await?;
+    let nodes = Vec::from_iter(boards.iter().map(|board| (&*board.node, board.loop_state())));
+    socket.write_all(answer(&input, &nodes).as_bytes()).await?;
     socket.shutdown().await
 }
 
@@ -75,26 +78,31 @@ fn complete(input: &[u8]) -> bool {
 }
 
 /// Builds the response to a request's head.
-fn answer(input: &[u8], loop_state: &LoopState) -> String {
+fn answer(input: &[u8], nodes: &[(&str, LoopState)]) -> String {
     let request = std::str::from_utf8(input).ok().filter(|_| complete(input));
     let words: Vec<&str> = request.and_then(|r| r.lines().next()).unwrap_or("").split(' ').collect();
-    let health = |state: Result<(), crate::metrics::NotReady>| match state {
-        Ok(()) => ("200 OK", "ok\n".to_string()),
-        Err(why) => ("503 Service Unavailable", format!("{why}\n")),
+    let health = |check: &dyn Fn(&LoopState) -> Result<(), NotReady>| {
+        let name = |node: &str| if nodes.len() > 1 { format!("{node}: ") } else { String::new() };
+        let problems =
+            nodes.iter().filter_map(|(node, state)| Some(format!("{}{}\n", name(node), check(state).err()?)));
+        match String::from_iter(problems) {
+            problems if problems.is_empty() => ("200 OK", "ok\n".to_string()),
+            problems => ("503 Service Unavailable", problems),
+        }
     };
     let (status, body) = match words[..] {
         _ if request.is_none() && input.len() >= HEAD => {
             ("431 Request Header Fields Too Large", "the request is too long\n")
         }
         [method @ ("GET" | "HEAD"), path, "HTTP/1.1" | "HTTP/1.0"] => {
-            let (status, body) = match (path.split('?').next().unwrap_or(""), loop_state) {
-                ("/metrics", LoopState::Running(stats) | LoopState::Vacant(stats)) => {
-                    ("200 OK", stats.prometheus())
+            let is_spare =
+                |state: &LoopState| matches!(state, LoopState::Vacant(_)) && path.ends_with("?spare");
+            let (status, body) = match path.split('?').next().unwrap_or("") {
+                "/metrics" => {
+                    metrics(nodes).map_or_else(|| health(&LoopState::ready), |text| ("200 OK", text))
                 }
-                ("/metrics", _) => health(loop_state.live().and(loop_state.ready())),
-                ("/live", _) => health(loop_state.live()),
-                ("/ready", LoopState::Vacant(_)) if path.ends_with("?spare") => health(Ok(())),
-                ("/ready", _) => health(loop_state.ready()),
+                "/live" => health(&LoopState::live),
+                "/ready" => health(&|state| if is_spare(state) { Ok(()) } else { state.ready() }),
                 _ => ("404 Not Found", "there are /metrics, /live and /ready\n".into()),
             };
             return response(status, &body, method == "GET");
@@ -103,6 +111,28 @@ fn answer(input: &[u8], loop_state: &LoopState) -> String {
         _ => ("400 Bad Request", "this is no request of HTTP/1.1\n"),
     };
     response(status, body, true)
+}
+
+/// The metrics of all nodes, unless none runs. Those of the process appear once, under the first node that runs.
+fn metrics(nodes: &[(&str, LoopState)]) -> Option<String> {
+    let (mut blocks, mut runs) = (Vec::<(String, String)>::new(), false);
+    for (node, state) in nodes {
+        let text = match state {
+            LoopState::Running(stats) | LoopState::Vacant(stats) => {
+                runs = true;
+                stats.prometheus()
+            }
+            _ => format!("# TYPE anabranch_ready gauge\nanabranch_ready{{node=\"{node}\"}} 0\n"),
+        };
+        for (head, rows) in text.split("# TYPE ").filter_map(|block| block.split_once('\n')) {
+            match blocks.iter_mut().find(|(known, _)| known == head) {
+                Some(_) if head.starts_with("process_") => {}
+                Some((_, all)) => all.push_str(rows),
+                None => blocks.push((head.into(), rows.into())),
+            }
+        }
+    }
+    runs.then(|| blocks.iter().map(|(head, rows)| format!("# TYPE {head}\n{rows}")).collect())
 }
 
 fn response(status: &str, body: &str, with_body: bool) -> String {
@@ -120,7 +150,7 @@ mod tests {
     use crate::metrics::{DiskStats, NodeStats, PeerStats};
 
     fn check(request: &str, loop_state: &LoopState, expect: &str) {
-        let answer = answer(request.as_bytes(), loop_state);
+        let answer = answer(request.as_bytes(), &[("a.0", loop_state.clone())]);
         let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
         let status = head.split(' ').nth(1).expect("a status");
         assert!(format!("{status} {body}").starts_with(expect), "{request:?}: {answer}");
@@ -128,11 +158,11 @@ mod tests {
 
     #[test]
     fn requests_are_taken_strictly() {
-        let loop_state = LoopState::Running(Box::new(NodeStats { ready: true, ..NodeStats::default() }));
+        let loop_state = LoopState::Running(Arc::new(NodeStats { ready: true, ..NodeStats::default() }));
         check("GET /live HTTP/1.1\r\nHost: a\r\n\r\n", &loop_state, "200 ok");
         check("GET /metrics?x=1 HTTP/1.0\r\n\r\n", &loop_state, "200 # TYPE process_cpu");
         assert!(
-            answer(b"HEAD /live HTTP/1.1\r\n\r\n", &loop_state)
+            answer(b"HEAD /live HTTP/1.1\r\n\r\n", &[])
                 .ends_with("Content-Length: 3\r\nConnection: close\r\n\r\n")
         );
         check("GET / HTTP/1.1\r\n\r\n", &loop_state, "404 there are /metrics");
@@ -141,7 +171,20 @@ mod tests {
         check("GET  /live HTTP/1.1\r\n\r\n", &loop_state, "400");
         check("\r\n\r\n", &loop_state, "400");
         check(&"x".repeat(HEAD), &loop_state, "431");
-        assert!(answer(b"\xff\xff\r\n\r\n", &loop_state).starts_with("HTTP/1.1 400"));
+        assert!(answer(b"\xff\xff\r\n\r\n", &[]).starts_with("HTTP/1.1 400"));
+    }
+
+    #[test]
+    fn a_host_reports_all_its_nodes() {
+        let runs = |node: &str| {
+            LoopState::Running(Arc::new(NodeStats { node: node.into(), ready: true, ..NodeStats::default() }))
+        };
+        let nodes = [("a.0", runs("a.0")), ("b.0", LoopState::Down("it broke".into())), ("c.0", runs("c.0"))];
+        let get = |path: &str| answer(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), &nodes);
+        assert!(get("/live").ends_with("\nok\n") && get("/ready").ends_with("\nb.0: it broke\n"));
+        let ready = "gauge\nanabranch_ready{node=\"a.0\"} 1\nanabranch_ready{node=\"b.0\"} 0\nanabranch_ready{node=\"c.0\"} 1\n";
+        assert!(get("/metrics").contains(ready));
+        assert_eq!(get("/metrics").matches("process_resident_memory_bytes{").count(), 1);
     }
 
     #[test]
@@ -150,22 +193,22 @@ mod tests {
         let turns = |ready, busy_ms| {
             let peers = vec![PeerStats { node: "b.0".into(), ..PeerStats::default() }];
             let disk = Some(DiskStats { waiting_bytes: 1, busy_ms, in_log: false });
-            LoopState::Running(Box::new(NodeStats { ready, disk, peers, ..NodeStats::default() }))
+            LoopState::Running(Arc::new(NodeStats { ready, disk, peers, ..NodeStats::default() }))
         };
         check(&probe("/live"), &LoopState::Recovering, "200");
         check(&probe("/ready"), &LoopState::Recovering, "503 it is recovering");
         check(&probe("/ready"), &turns(false, 0), "503 it has not connected to all other nodes yet: b.0");
         check(&probe("/ready"), &turns(true, 0), "200");
         check(&probe("/ready?spare"), &turns(false, 0), "503");
-        check(&probe("/ready?spare"), &LoopState::Vacant(Box::default()), "200");
-        check(&probe("/ready"), &LoopState::Vacant(Box::default()), "503");
+        check(&probe("/ready?spare"), &LoopState::Vacant(Arc::default()), "200");
+        check(&probe("/ready"), &LoopState::Vacant(Arc::default()), "503");
         check(&probe("/live"), &turns(true, 60_000), "200");
         check(&probe("/ready"), &turns(true, 60_000), "503 its disk hangs");
         check(
             &probe("/live"),
-            &LoopState::Stuck(Duration::from_secs(11), Box::default()),
+            &LoopState::Stuck(Duration::from_secs(11), Arc::default()),
             "503 the node has stalled for 11 s",
         );
-        check(&probe("/metrics"), &LoopState::Stuck(Duration::from_secs(11), Box::default()), "503");
+        check(&probe("/metrics"), &LoopState::Stuck(Duration::from_secs(11), Arc::default()), "503");
     }
 }

@@ -92,13 +92,9 @@ fn messages_arrive_once_over_breaking_connections() {
     let detour = flaky_proxy(addresses[0], breaks.clone(), calm.clone());
     let mut nodes = Vec::new();
     for (i, listener) in listeners.into_iter().enumerate() {
-        let position = deployment.layout().position(NodeIndex(i as u32)).expect("seat");
         // Node 1 dials node 0, through the proxy.
         let addresses = if i == 1 { vec![detour, addresses[1]] } else { addresses.clone() };
-        let driver = start::driver(&protocol, &deployment, position, listener, addresses, 1, true, None)
-            .expect("driver");
-        let remote = driver.remote();
-        nodes.push((remote, std::thread::spawn(move || driver.run())));
+        nodes.push(super::start_alone(&protocol, &deployment, i as u32, listener, &addresses));
     }
     let mut direct = deployment.clone();
     direct.set_addresses(&addresses);
@@ -123,9 +119,9 @@ fn messages_arrive_once_over_breaking_connections() {
     assert_eq!(seen.len(), 1_000);
     assert!(seen.values().all(|&n| n == 1), "a message arrived twice");
     drop(client);
-    for (remote, thread) in nodes {
+    for (remote, exit, _worker) in nodes {
         remote.stop();
-        let exit = thread.join().expect("thread");
+        let exit = exit.recv().expect("it exits");
         assert!(matches!(exit, Exit::Stopped), "{exit}");
     }
 }

@@ -274,10 +274,8 @@ fn nodes_of_two_authorities_do_not_meet_and_say_so() {
     let mut nodes = Vec::new();
     for (listener, (node, name)) in listeners.into_iter().zip([(0, "ours"), (1, "theirs")]) {
         let own = Authority::new(name).encrypt(deployment.clone(), &dir.join(name));
-        let position = own.layout().position(NodeIndex(node)).expect("a seat");
-        let driver = start::driver(&protocol, &own, position, listener, addresses.clone(), 1, true, None)
-            .expect("driver");
-        nodes.push((own, driver.remote(), std::thread::spawn(move || driver.run())));
+        let (remote, _, worker) = super::start_alone(&protocol, &own, node, listener, &addresses);
+        nodes.push((own, remote, worker));
     }
     let until = Instant::now() + Duration::from_secs(30);
     for (node, (own, ..)) in (0..).map(NodeIndex).zip(&nodes) {
@@ -286,9 +284,5 @@ fn nodes_of_two_authorities_do_not_meet_and_say_so() {
             assert!(Instant::now() < until, "node {} says nothing", node.0);
         }
     }
-    for (_, remote, thread) in nodes {
-        assert!(!remote.ready());
-        remote.stop();
-        thread.join().expect("thread");
-    }
+    assert!(nodes.iter().all(|(_, remote, _)| !remote.ready()));
 }

@@ -1,5 +1,6 @@
 //! Channels: sockets that use TLS, or prove a secret, as the deployment requires, transparently to their users.
 
+use super::preamble::Introduction;
 use super::proof::Handshake;
 use super::tls::{Credentials, Session};
 use crate::deploy::{Deployment, Secret};
@@ -32,6 +33,8 @@ pub(crate) struct Security {
     tls: Option<Arc<Credentials>>,
     secret: Option<Secret>,
     holder: Dialler,
+    /// Whether a connection must first tell a worker which node it is for.
+    introduces: bool,
 }
 
 impl Security {
@@ -39,7 +42,8 @@ impl Security {
     pub fn new(deployment: &Deployment, holder: Dialler) -> Result<Security, TlsError> {
         let tls = deployment.tls.as_ref().map(|dir| Credentials::open(deployment, dir, holder));
         let secret = deployment.needs_secret().then(|| deployment.secret.clone());
-        Ok(Security { tls: tls.transpose()?.map(Arc::new), secret, holder })
+        let introduces = deployment.workers.is_some() && !matches!(holder, Dialler::Node(_));
+        Ok(Security { tls: tls.transpose()?.map(Arc::new), secret, holder, introduces })
     }
 
     /// A warning if the certificate expires soon.
@@ -52,22 +56,36 @@ impl Security {
         let node = if let Dialler::Node(node) = self.holder { node } else { u32::MAX };
         let session = self.tls.as_ref().map(Session::accepted).transpose()?;
         let handshake = self.secret.as_ref().map(|secret| Handshake::new(secret, false, node, address));
-        Ok(Channel { socket, session: session.map(Box::new), handshake: handshake.map(Box::new) })
+        Ok(Channel {
+            socket,
+            introduction: None,
+            session: session.map(Box::new),
+            handshake: handshake.map(Box::new),
+        })
     }
 
     /// Wraps an outgoing connection to `node` at `address`.
     pub fn dialled<S>(&self, socket: S, node: u32, address: SocketAddr) -> io::Result<Channel<S>> {
         let session = self.tls.as_ref().map(|own| Session::dialled(own, node)).transpose()?;
         let handshake = self.secret.as_ref().map(|secret| Handshake::new(secret, true, node, address));
-        Ok(Channel { socket, session: session.map(Box::new), handshake: handshake.map(Box::new) })
+        let introduction = self.introduces.then(|| Introduction::new(node));
+        Ok(Channel {
+            socket,
+            introduction,
+            session: session.map(Box::new),
+            handshake: handshake.map(Box::new),
+        })
     }
 
     /// Like [`Security::dialled`], with a blocking socket for tools.
     pub(crate) fn blocking(&self, socket: TcpStream, node: u32) -> io::Result<Box<dyn ReadWrite>> {
-        let address = socket.peer_addr()?;
+        let (address, mut socket) = (socket.peer_addr()?, Blocking(socket));
+        if self.introduces {
+            Introduction::new(node).finish(&mut socket)?;
+        }
         match &self.tls {
-            Some(own) => own.blocking(socket, node),
-            None => Ok(Box::new(self.dialled(Blocking(socket), node, address)?)),
+            Some(own) => own.blocking(socket.0, node),
+            None => Ok(Box::new(Channel { introduction: None, ..self.dialled(socket, node, address)? })),
         }
     }
 }
@@ -108,13 +126,26 @@ impl<T: Read + Write + Send> ReadWrite for T {}
 /// A socket, with TLS or the proof of a secret if the deployment requires that.
 pub(crate) struct Channel<S> {
     pub socket: S,
+    /// Until the worker has responded.
+    introduction: Option<Introduction>,
     session: Option<Box<Session>>,
     /// Until it is over.
     handshake: Option<Box<Handshake>>,
 }
 
+impl<S> Channel<S> {
+    /// Wraps a connection within one worker, which no other process can reach.
+    pub fn local(socket: S) -> Channel<S> {
+        Channel { socket, introduction: None, session: None, handshake: None }
+    }
+}
+
 impl<S: Sock> Sock for Channel<S> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if let Some(introduction) = &mut self.introduction {
+            introduction.finish(&mut self.socket)?;
+            self.introduction = None;
+        }
         if let Some(handshake) = &mut self.handshake {
             if let Some(count) = handshake.read(&mut self.socket, into)? {
                 return Ok(count);
@@ -127,12 +158,15 @@ impl<S: Sock> Sock for Channel<S> {
         }
     }
     fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
-        match (&self.session, &self.handshake) {
-            (None, None) => self.socket.append(to),
+        match (&self.introduction, &self.session, &self.handshake) {
+            (None, None, None) => self.socket.append(to),
             _ => append_by(to, |into| self.read(into)),
         }
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let Some(introduction) = &mut self.introduction {
+            introduction.send(&mut self.socket)?;
+        }
         match (&mut self.session, &mut self.handshake) {
             (Some(session), _) => session.write(&mut self.socket, from),
             (_, Some(handshake)) if !handshake.is_over() => handshake.write(&mut self.socket, from),
@@ -143,6 +177,9 @@ impl<S: Sock> Sock for Channel<S> {
         self.socket.connected()
     }
     fn flush(&mut self) -> io::Result<bool> {
+        if self.introduction.as_ref().is_some_and(|introduction| !introduction.is_sent()) {
+            return Ok(true);
+        }
         match (&mut self.session, &mut self.handshake) {
             (Some(session), _) => session.flush(&mut self.socket),
             (_, Some(handshake)) => handshake.flush(&mut self.socket),
@@ -150,7 +187,8 @@ impl<S: Sock> Sock for Channel<S> {
         }
     }
     fn permits(&self, who: Dialler) -> Result<(), Refusal> {
-        self.session.as_ref().map_or(Ok(()), |session| session.permits(who))
+        self.session.as_ref().map_or(Ok(()), |session| session.permits(who))?;
+        self.socket.permits(who)
     }
     fn verify(&self, node: u32) -> Result<(), WrongPeer> {
         self.session.as_ref().map_or(Ok(()), |session| session.verify(node))

@@ -32,7 +32,7 @@ use std::time::Duration;
 /// Listed explicitly, since another library in the same program may enable older versions in rustls.
 const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 /// The size of the read buffer: initially, and at most.
-const FIRST_BUFFER: usize = 16 << 10;
+const FIRST_BUFFER: usize = 4 << 10;
 const BUSY_BUFFER: usize = 256 << 10;
 /// The most bytes that are encrypted before the socket accepts them.
 const AHEAD: usize = 256 << 10;

@@ -23,7 +23,7 @@ pub struct Deploy {
     /// The deployment file
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// Run only these nodes, such as `participant.2`; start the rest separately. With `--target ssh`: only their instances
+    /// Run only these nodes, such as `participant.2`, or with `workers` these hosts; start the rest separately. With `--target ssh`: only their instances
     #[arg(value_name = "NODE")]
     pub nodes: Vec<String>,
     /// Deploy to this target instead of running the nodes here

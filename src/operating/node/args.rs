@@ -11,10 +11,10 @@ pub struct Node {
     /// The deployment file; it must list the addresses of all nodes
     #[arg(value_name = "DEPLOYMENT.toml", required_unless_present = "launched")]
     pub deployment: Option<PathBuf>,
-    /// The node to run, such as `participant.2`
+    /// The node to run, such as `participant.2`. With `workers`: the host, as in `addresses`
     #[arg(value_name = "NODE", required_unless_present = "launched")]
     pub node: Option<String>,
-    /// Bind to this address instead of the node's advertised address, for example behind NAT
+    /// Bind to this address instead of the node's advertised address, for example behind NAT. Workers keep their ports
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub listen: Option<SocketAddr>,
     /// Log format on standard error; RUST_LOG sets the level, such as debug or warn,anabranch=info

@@ -1,0 +1,356 @@
+//! The nodes of one process, and their incarnations within it.
+//!
+//! A node is reset when a node that shares its fate restarts. With `workers`, it is also restarted after any other exit
+//! of its own, by the [policy](super::supervisor) for processes. Each incarnation is started by the code that starts a
+//! node after a crash, so only the worker and the monitor outlive it.
+
+use super::supervisor::{Order, Supervisor};
+use crate::data_dir::StoreError;
+use crate::deploy::Durability;
+use crate::driver::{Driver, Exit, Remote};
+use crate::monitor::Board;
+use crate::start::{Site, StartError};
+use crate::wal::journal;
+use crate::worker::{self, Station, Worker};
+use anabranch_core::node::{NodeIndex, fate_of};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender};
+use std::time::{Duration, Instant};
+
+/// The most nodes that recover at once. Each takes a thread.
+const STARTS_AT_ONCE: usize = 64;
+/// How long a graceful stop waits for nodes that are still recovering. Recovery may be interrupted at any point.
+const RECOVERY_GRACE: Duration = Duration::from_secs(2);
+/// How long a node waits to be founded before that is reported.
+const UNFOUNDED: Duration = Duration::from_secs(3);
+
+/// What other threads tell [`Nodes::run`].
+pub(super) enum Notice {
+    Started(NodeIndex, Box<Result<Driver, StartError>>),
+    Exited(NodeIndex, Exit),
+    /// The process has been slowed.
+    Slowed,
+    Stop,
+}
+
+/// What [`Nodes::run`] reports.
+pub(super) enum Report<'a> {
+    /// All nodes have opened their data directories.
+    Runs,
+    /// A node has connected to all its peers, or is ready without some of them.
+    Ready(NodeIndex),
+    /// The highest incarnation number of the process has grown by one.
+    Reset,
+    /// With `workers`: a node has exited or cannot start, for this reason, and is restarted after this time.
+    Down(NodeIndex, &'a str, Duration),
+}
+
+enum State {
+    Down,
+    Due(Instant),
+    Starting,
+    Running(Remote),
+}
+
+struct Slot {
+    station: Arc<Station>,
+    board: Arc<Board>,
+    state: State,
+    /// The number of the next incarnation, unless a WAL counts them, and when that may start.
+    incarnation: u64,
+    earliest: Instant,
+    /// Whether the node is known to have opened its data directory.
+    has_run: bool,
+    is_ready: bool,
+    /// It is being stopped, because a node that shares its fate is down.
+    is_stopping: bool,
+    /// When to report next that it waits to be founded.
+    warn_at: Duration,
+}
+
+pub(super) struct Nodes {
+    site: Arc<Site>,
+    workers: Vec<Worker>,
+    slots: BTreeMap<NodeIndex, Slot>,
+    supervisor: Supervisor,
+    notices: Sender<Notice>,
+    began: Instant,
+    highest: u64,
+    /// Whether a node in a process of its own exits if it is not founded.
+    pub gives_up: bool,
+    stopping_since: Option<Instant>,
+}
+
+impl Nodes {
+    /// `boards` are in the order of the nodes. `incarnation` and `has_run` apply to each node.
+    pub fn new(
+        site: Site,
+        workers: Vec<Worker>,
+        boards: &[Arc<Board>],
+        notices: Sender<Notice>,
+        incarnation: u64,
+        has_run: bool,
+    ) -> Nodes {
+        let stations = workers.iter().map(|worker| &worker.station);
+        let stations =
+            BTreeMap::from_iter(stations.flat_map(|at| at.nodes.iter().map(move |node| (*node, at))));
+        let (layout, began) = (site.deployment.layout(), Instant::now());
+        let local_members = |node: &NodeIndex| {
+            let members = fate_of(site.protocol.role_infos, &layout, *node).into_iter();
+            Vec::from_iter(members.filter(|member| stations.contains_key(member)))
+        };
+        let supervisor = Supervisor::new(BTreeSet::from_iter(stations.keys().map(local_members)));
+        let slot = |((node, station), board): ((NodeIndex, &Arc<Station>), &Arc<Board>)| {
+            let slot = Slot {
+                station: station.clone(),
+                board: board.clone(),
+                state: State::Down,
+                incarnation,
+                earliest: began,
+                has_run,
+                is_ready: false,
+                is_stopping: false,
+                warn_at: UNFOUNDED,
+            };
+            (node, slot)
+        };
+        let (slots, site) = (stations.into_iter().zip(boards).map(slot).collect(), Arc::new(site));
+        let highest = incarnation;
+        Nodes {
+            site,
+            workers,
+            slots,
+            supervisor,
+            notices,
+            began,
+            highest,
+            gives_up: false,
+            stopping_since: None,
+        }
+    }
+
+    /// Runs the nodes until they are stopped, or the process must exit.
+    pub fn run(
+        mut self,
+        notices: &Receiver<Notice>,
+        report: &dyn Fn(Report<'_>),
+    ) -> Result<Exit, StartError> {
+        let ended = self.supervise(notices, report);
+        if matches!(ended, Ok(Exit::Stopped)) {
+            self.workers.clear();
+            journal::remove_unused(&self.site.deployment.data_dir);
+        }
+        // Otherwise this is a crash of the other nodes, which must not wait for a disk that may hang.
+        std::mem::forget(self.workers);
+        ended
+    }
+
+    fn supervise(
+        &mut self,
+        notices: &Receiver<Notice>,
+        report: &dyn Fn(Report<'_>),
+    ) -> Result<Exit, StartError> {
+        let mut pause = Duration::from_millis(1);
+        loop {
+            if let Some(since) = self.stopping_since {
+                let is_busy = |slot: &Slot| match slot.state {
+                    State::Running(_) => true,
+                    State::Starting => since.elapsed() < RECOVERY_GRACE,
+                    State::Down | State::Due(_) => false,
+                };
+                if !self.slots.values().any(is_busy) {
+                    return Ok(Exit::Stopped);
+                }
+            } else {
+                self.start_due(report)?;
+                self.report_ready(report);
+            }
+            // Readiness is polled. It usually comes quickly, but never if most nodes are down.
+            let is_settled = self.stopping_since.is_none() && self.slots.values().all(|slot| slot.is_ready);
+            let first = notices.recv_timeout(if is_settled { Duration::from_hours(1) } else { pause }).ok();
+            pause = first
+                .as_ref()
+                .map_or(pause * 5 / 4, |_| Duration::from_millis(1))
+                .min(Duration::from_millis(200));
+            for notice in first.into_iter().chain(notices.try_iter()) {
+                match notice {
+                    Notice::Started(node, started) => self.started(node, *started, report)?,
+                    Notice::Exited(node, exit) => {
+                        if let Some(fatal) = self.exited(node, exit, report) {
+                            return Ok(fatal);
+                        }
+                    }
+                    Notice::Slowed => self.remotes().for_each(Remote::wake),
+                    Notice::Stop => {
+                        self.stopping_since.get_or_insert_with(Instant::now);
+                        self.remotes().for_each(Remote::stop);
+                    }
+                }
+            }
+        }
+    }
+
+    fn remotes(&self) -> impl Iterator<Item = &Remote> {
+        self.slots
+            .values()
+            .filter_map(|slot| if let State::Running(remote) = &slot.state { Some(remote) } else { None })
+    }
+
+    fn slot(&mut self, node: NodeIndex) -> &mut Slot {
+        self.slots.get_mut(&node).expect("a node of this process")
+    }
+
+    fn start_due(&mut self, report: &dyn Fn(Report<'_>)) -> Result<(), StartError> {
+        let now = Instant::now();
+        for order in self.supervisor.orders(now - self.began) {
+            match order {
+                Order::Start(node) => self.slot(node).state = State::Due(now),
+                Order::Stop(node) => match &self.slots[&node].state {
+                    State::Running(remote) => {
+                        remote.abort();
+                        self.slot(node).is_stopping = true;
+                    }
+                    State::Starting => self.slot(node).is_stopping = true,
+                    State::Down | State::Due(_) => self.stopped_with_group(node),
+                },
+            }
+        }
+        let starting = self.slots.values().filter(|slot| matches!(slot.state, State::Starting)).count();
+        let is_due = |slot: &Slot| matches!(slot.state, State::Due(at) if at.max(slot.earliest) <= now);
+        for (&node, slot) in
+            self.slots.iter_mut().filter(|(_, slot)| is_due(slot)).take(STARTS_AT_ONCE - starting)
+        {
+            if slot.incarnation > self.highest {
+                self.highest = slot.incarnation;
+                report(Report::Reset);
+            }
+            let (site, station, notices) = (self.site.clone(), slot.station.clone(), self.notices.clone());
+            let (incarnation, has_run) = (slot.incarnation, slot.has_run);
+            worker::spawn("recovery", move || {
+                let started = site
+                    .check_present(node, has_run)
+                    .and_then(|()| site.start(&station, node, incarnation, None));
+                let _ = notices.send(Notice::Started(node, Box::new(started)));
+            })?;
+            slot.state = State::Starting;
+        }
+        Ok(())
+    }
+
+    fn report_ready(&mut self, report: &dyn Fn(Report<'_>)) {
+        for (&node, slot) in self.slots.iter_mut().filter(|(_, slot)| !slot.is_ready) {
+            if matches!(&slot.state, State::Running(remote) if remote.ready() || slot.board.is_ready()) {
+                slot.is_ready = true;
+                report(Report::Ready(node));
+            }
+        }
+    }
+
+    fn started(
+        &mut self,
+        node: NodeIndex,
+        started: Result<Driver, StartError>,
+        report: &dyn Fn(Report<'_>),
+    ) -> Result<(), StartError> {
+        let (notices, waited, is_shared) = (self.notices.clone(), self.began.elapsed(), self.is_shared());
+        let (is_stopping, gives_up) = (self.stopping_since.is_some(), self.gives_up && !is_shared);
+        let slot = self.slots.get_mut(&node).expect("a node of this process");
+        match started {
+            Ok(mut driver) => {
+                driver.with_board(slot.board.clone());
+                slot.board.clear(None);
+                let remote = driver.run(move |exit| _ = notices.send(Notice::Exited(node, exit)));
+                if slot.is_stopping {
+                    remote.abort();
+                } else if is_stopping {
+                    remote.stop();
+                }
+                (slot.state, slot.has_run) = (State::Running(remote), true);
+                if self.slots.values().all(|slot| slot.has_run) {
+                    report(Report::Runs);
+                }
+            }
+            Err(_) if slot.is_stopping => self.stopped_with_group(node),
+            Err(error @ StartError::Store { error: StoreError::NotFounded { .. }, .. })
+                if !gives_up || waited < UNFOUNDED =>
+            {
+                let pause = (waited / 4).clamp(Duration::from_millis(10), Duration::from_millis(500));
+                slot.state = State::Due(Instant::now() + pause);
+                let why = error.without_node();
+                if waited >= slot.warn_at {
+                    slot.warn_at = waited + Duration::from_secs(60);
+                    match is_shared {
+                        true => report(Report::Down(node, &why, Duration::from_secs(1))),
+                        false => tracing::warn!("waiting: {why}"),
+                    }
+                }
+                if is_shared {
+                    self.publish_down(node, why);
+                }
+            }
+            Err(error) if is_shared => self.down(node, error.without_node(), false, report),
+            Err(error) => return Err(error),
+        }
+        if !self.slots.values().any(|slot| matches!(slot.state, State::Starting)) {
+            journal::remove_unused(&self.site.deployment.data_dir);
+        }
+        Ok(())
+    }
+
+    /// Returns the exit if it ends the process.
+    fn exited(&mut self, node: NodeIndex, exit: Exit, report: &dyn Fn(Report<'_>)) -> Option<Exit> {
+        let (is_volatile, is_shared) = (self.site.deployment.durability == Durability::Off, self.is_shared());
+        let slot = self.slot(node);
+        (slot.state, slot.is_ready, slot.incarnation) = (State::Down, false, slot.incarnation + 1);
+        if is_volatile {
+            // The next process takes its number from the clock's seconds, so restarts must not count faster.
+            slot.earliest += Duration::from_secs(1);
+        }
+        slot.board.clear(None);
+        match exit {
+            Exit::Store(_) | Exit::Io(_) if is_shared => {
+                tracing::error!(node = %self.site.names[node.0 as usize], "all nodes of this process exit: {exit}");
+                return Some(exit);
+            }
+            _ if slot.is_stopping => self.stopped_with_group(node),
+            Exit::Stopped => {}
+            Exit::Outlived { .. } => {
+                slot.state = State::Due(Instant::now());
+                tracing::warn!(node = %self.site.names[node.0 as usize], "{exit}");
+            }
+            _ if !is_shared => return Some(exit),
+            _ => {
+                if exit.has_left() {
+                    self.supervisor.left(node);
+                }
+                self.down(node, exit.to_string(), matches!(exit, Exit::Evicted { .. }), report);
+            }
+        }
+        None
+    }
+
+    fn is_shared(&self) -> bool {
+        self.site.deployment.workers.is_some()
+    }
+
+    fn down(&mut self, node: NodeIndex, why: String, is_evicted: bool, report: &dyn Fn(Report<'_>)) {
+        self.slot(node).state = State::Down;
+        let restart = self.supervisor.ended(node, is_evicted, self.began.elapsed());
+        report(Report::Down(node, &why, restart.map_or(Duration::ZERO, |restart| restart.after)));
+        self.publish_down(node, why);
+    }
+
+    fn stopped_with_group(&mut self, node: NodeIndex) {
+        let slot = self.slot(node);
+        (slot.state, slot.is_stopping) = (State::Down, false);
+        self.supervisor.ended(node, false, self.began.elapsed());
+        self.publish_down(node, "it shares fate with a node that is down".into());
+    }
+
+    /// Tells tools and probes why a node does not run.
+    fn publish_down(&self, node: NodeIndex, why: String) {
+        self.slots[&node].board.clear(Some(why.clone()));
+        self.slots[&node].station.report_down(node, why);
+    }
+}
