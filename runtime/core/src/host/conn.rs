@@ -10,9 +10,12 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::ops::Range;
 use std::time::Duration;
 
-const FIRST_BUFFER: usize = 16 << 10;
+/// Small, because a process with many shards has thousands of idle connections.
+const FIRST_BUFFER: usize = 4 << 10;
 const BUSY_BUFFER: usize = 256 << 10;
 const LEAST_ROOM: usize = 4 << 10;
+/// The most that one call of [`append_by`] reads.
+const APPEND_ROOM: usize = 32 << 10;
 /// Frames of these lengths are read into their own allocation, which a node can keep without a copy.
 const LONG_FRAMES: Range<usize> = 64 << 10..2 << 20;
 /// The buffers that one vectored write takes.
@@ -56,7 +59,7 @@ pub trait Sock {
 /// Implements [`Sock::append`] with a [`Sock::read`].
 pub fn append_by(to: &mut Vec<u8>, read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> io::Result<Fill> {
     // Not the whole capacity, which a slow link would have zeroed again for each packet.
-    let (length, room) = (to.len(), (to.capacity() - to.len()).min(2 * FIRST_BUFFER));
+    let (length, room) = (to.len(), (to.capacity() - to.len()).min(APPEND_ROOM));
     to.resize(length + room, 0);
     let read = read(&mut to[length..]);
     to.truncate(length + read.as_ref().unwrap_or(&0));
