@@ -346,11 +346,6 @@ pub trait Node: Send {
     /// Skips the ids up to this count, which a discarded copy of the node has already generated.
     fn skip_ids(&mut self, _upto: u64) {}
 
-    /// The number of [shards](Descriptor::is_sharded) in its deployment.
-    fn shards(&self) -> u32 {
-        1
-    }
-
     /// Makes the `replicated` state machines keep a [`History`]. Call it before recovery.
     fn record_histories(&mut self) {}
     /// The histories that are being kept.
@@ -489,8 +484,18 @@ pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
 /// The group in [`fate_groups`] that contains `node`, or the node alone if there is none.
 #[doc(hidden)]
 pub fn fate_of(roles: &[RoleInfo], layout: &Layout, node: NodeIndex) -> Vec<NodeIndex> {
-    let groups = fate_groups(roles, layout);
-    groups.into_iter().find(|group| group.contains(&node)).unwrap_or_else(|| vec![node])
+    let whole = |role: u16| {
+        roles.get(usize::from(role)).filter(|info| info.shares_fate).map(|info| info.whole.unwrap_or(role))
+    };
+    let Some(own) = layout.position(node).filter(|own| whole(own.role).is_some()) else { return vec![node] };
+    let mut group = Vec::new();
+    for (role, size) in (0u16..).zip(&layout.roles) {
+        if whole(role) == whole(own.role) && own.instance < size.instances {
+            let first = layout.index(NodePosition { role, instance: own.instance, partition: 0 }).0;
+            group.extend((first..first + size.partitions).map(NodeIndex));
+        }
+    }
+    group
 }
 
 #[cfg(test)]

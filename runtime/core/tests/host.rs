@@ -11,7 +11,7 @@ use anabranch_core::id::Req;
 use anabranch_core::link::frame::{self, Header, Kind};
 use anabranch_core::link::hello::{Dialler, Hello, Refusal, layout_hash};
 use anabranch_core::link::version::Version;
-use anabranch_core::node::{Layout, NodeIndex, Setup, instance_of};
+use anabranch_core::node::{Layout, NodeIndex, Protocol, RoleLayout, Setup, instance_of};
 use anabranch_core::value::Value;
 use cluster::mock::{ASK, Behaviour, Cx, Echo, Mock};
 use cluster::{TestCluster, TestEnvironment, pipe};
@@ -398,17 +398,46 @@ fn silent_connections_are_evicted_before_the_accept_queue_times_out() {
     assert!(cluster.ask(client, b"still there?", 100).is_some());
 }
 
+#[test]
+fn only_nodes_of_the_same_shard_are_admitted() {
+    let mut mock = Mock::new(Echo, &["node"]);
+    mock.descriptor();
+    mock.descriptor.get_mut().expect("it is initialized").is_sharded = true;
+    let mut cluster = TestCluster::new(mock.shared(), &[2]);
+    cluster.layout = Layout { roles: vec![RoleLayout { instances: 2, partitions: 64 }] }.into();
+    cluster.start(0, 1, 100);
+    // Divided by the number of shards, 65 has the position of the peer 64. The layout ends before 128.
+    for from in [1, 65, 128, u32::MAX] {
+        let (mut near, mut response) = (handshake(&mut cluster, Dialler::Node(from)), vec![0; 1000]);
+        cluster.pass(5);
+        let n = near.read(&mut response).expect("a response");
+        let (header, payload, _) = frame::parse(&response[..n], 1000).expect("sound").expect("whole");
+        assert_eq!((header.kind, Refusal::decode(payload)), (Kind::Reject, Refusal::Malformed), "{from}");
+    }
+    assert_eq!(cluster.host(0).peer(NodeIndex(64), Duration::ZERO).refusal, None);
+    cluster.host(0).change(65, None).expect("the directory covers all shards");
+    cluster.start(64, 1, 164);
+    cluster.pass(50);
+    assert!(cluster.host(0).peer(NodeIndex(64), Duration::ZERO).connected);
+    assert!(cluster.host(0).peer(NodeIndex(65), Duration::ZERO).absent);
+}
+
 /// Connects to the first node as a tool.
 fn tool(cluster: &mut TestCluster) -> cluster::Pipe {
+    handshake(cluster, Dialler::Tool)
+}
+
+/// Connects to the first node, and sends a handshake.
+fn handshake(cluster: &mut TestCluster, from: Dialler) -> cluster::Pipe {
     let hello = Hello {
         deployment: 0,
-        version: Version::new(&*cluster.protocol, Dialler::Tool),
+        version: Version::new(&*cluster.protocol, from),
         layout: layout_hash(&cluster.layout),
         durability: 0,
         at: 0,
         slot: Default::default(),
         extent: Default::default(),
-        from: Dialler::Tool,
+        from,
         to: 0,
         incarnation: 0,
         boot: 5,

@@ -72,13 +72,6 @@ impl Cx<'_> {
             quote!(if self.__replaced { self.#inbox.push(()); })
         });
         let rules = self.protocol.rules.len();
-        let shards = self.protocol.is_sharded().then(|| {
-            quote!(
-                fn shards(&self) -> u32 {
-                    self.__route_0.partitions()
-                }
-            )
-        });
         quote! {
             pub struct #name {
                 __me: #role_ty,
@@ -226,7 +219,6 @@ impl Cx<'_> {
                 fn facts(&self) -> __core::tables::erased::Facts {
                     ::core::clone::Clone::clone(&self.__facts)
                 }
-                #shards
                 fn trace(&mut self, __on: bool) { self.__trace = __on; }
                 fn ghosts(&mut self, __on: bool) { self.__ghosts = __on; }
                 fn lazy(&mut self, __on: bool) { self.__lazy = __on; }

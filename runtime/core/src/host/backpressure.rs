@@ -17,6 +17,7 @@ use super::conn::Sock;
 use super::links::LAST_BACKOFF;
 use super::membership::Membership;
 use super::network::Network;
+use super::shard::{ByNode, Shard};
 use super::{Config, Limits};
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ impl Progress {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Receiver {
     /// The peer says that it is pressed.
     pressed: bool,
@@ -84,7 +85,7 @@ impl<S: Sock> Cluster<'_, S> {
     fn role_of(&self, peer: u32) -> impl Iterator<Item = u32> + Clone {
         let roles = &self.config.roles;
         let same = move |other: &u32| roles[*other as usize] == roles[peer as usize];
-        (0..roles.len() as u32).filter(same).filter(|&other| !self.members.is_absent(other))
+        self.config.shard.numbers().filter(same).filter(|&other| !self.members.is_absent(other))
     }
 
     fn votes(&self, peer: u32) -> bool {
@@ -108,12 +109,12 @@ pub(super) struct Backpressure {
     /// The disk or the journal is behind, so this node takes no requests, whatever other nodes do.
     behind: bool,
     disk: Progress,
-    receivers: Vec<Receiver>,
+    receivers: ByNode<Receiver>,
 }
 
 impl Backpressure {
-    pub fn new(nodes: u32, now: Duration) -> Backpressure {
-        let receivers = vec![Receiver::default(); nodes as usize];
+    pub fn new(shard: Shard, now: Duration) -> Backpressure {
+        let receivers = ByNode::new(shard, |_| Receiver::default());
         Backpressure { pressed: false, behind: false, disk: Progress::at(now), receivers }
     }
 
@@ -130,7 +131,7 @@ impl Backpressure {
     /// Records the header of a peer's frame.
     #[inline]
     pub fn heard(&mut self, peer: u32, pressed: bool, acked: u64, now: Duration) {
-        let receiver = &mut self.receivers[peer as usize];
+        let receiver = &mut self.receivers[peer];
         receiver.pressed = pressed;
         if acked > receiver.acked {
             (receiver.acked, receiver.progress.advanced_at) = (acked, now);
@@ -139,21 +140,21 @@ impl Backpressure {
 
     /// Records that a new incarnation of the peer starts its session.
     pub fn restarted(&mut self, peer: u32) {
-        self.receivers[peer as usize].acked = 0;
+        self.receivers[peer].acked = 0;
     }
 
     pub fn connected(&mut self, peer: u32, now: Duration) {
-        let receiver = &mut self.receivers[peer as usize];
+        let receiver = &mut self.receivers[peer];
         (receiver.pressed, receiver.progress) = (false, Progress::at(now));
     }
 
     pub fn disconnected(&mut self, peer: u32) {
-        self.receivers[peer as usize].pressed = false;
+        self.receivers[peer].pressed = false;
     }
 
     /// Records that a connection ended with a large backlog.
     pub fn lagged(&mut self, peer: u32, now: Duration) {
-        self.receivers[peer as usize].lagged_at = Some(now);
+        self.receivers[peer].lagged_at = Some(now);
     }
 
     #[inline]
@@ -165,7 +166,7 @@ impl Backpressure {
     /// little, so that a node whose every round is long does not keep messages for ever.
     #[cold]
     pub fn resumed(&mut self, now: Duration, paused: Duration) {
-        for Receiver { progress, .. } in &mut self.receivers {
+        for (_, Receiver { progress, .. }) in self.receivers.iter_mut() {
             *progress = Progress { advanced_at: now, backlog_small_at: progress.backlog_small_at + paused };
         }
     }
@@ -174,14 +175,14 @@ impl Backpressure {
     #[inline]
     pub(crate) fn admits<S: Sock>(&self, cluster: &Cluster<S>, now: Duration) -> bool {
         let delays = |(peer, receiver): (u32, &Receiver)| receiver.pressed && self.delays(peer, cluster, now);
-        !self.pressed && !self.behind && !(0..).zip(&self.receivers).any(delays)
+        !self.pressed && !self.behind && !self.receivers.iter().any(delays)
     }
 
     /// Whether the peer's backpressure keeps this node from taking requests.
     pub fn delays<S: Sock>(&self, peer: u32, cluster: &Cluster<S>, now: Duration) -> bool {
-        self.receivers[peer as usize].pressed
+        self.receivers.get(peer).is_some_and(|receiver| receiver.pressed)
             && cluster.net.links.connection(peer).is_some_and(|link| link.is_responsive(now))
-            && !(self.receivers[peer as usize].has_lagged(now) && self.is_dispensable(peer, cluster))
+            && !(self.receivers[peer].has_lagged(now) && self.is_dispensable(peer, cluster))
     }
 
     /// Decides at the end of a round whether this node is pressed, from the peers' backlogs, the `unsynced` bytes of
@@ -198,12 +199,12 @@ impl Backpressure {
         // Once pressed, the queues must fall to half before it ends.
         let limit = if self.pressed { limit / 2 } else { limit };
         let (mut longest, mut slow) = (0, false);
-        for (number, peer) in (0..).zip(cluster.net.peers.iter()) {
+        for (number, peer) in cluster.net.peers.iter() {
             if cluster.net.links.route(number).is_none() {
                 continue;
             }
             longest = longest.max(peer.stream.queued());
-            let (large, receiver) = (peer.backlog_exceeds(limit), &mut self.receivers[number as usize]);
+            let (large, receiver) = (peer.backlog_exceeds(limit), &mut self.receivers[number]);
             if !large {
                 receiver.progress = Progress::at(now);
             }
@@ -233,7 +234,7 @@ impl Backpressure {
         now: Duration,
     ) -> bool {
         let dispensable = self.is_dispensable(peer, cluster);
-        let receiver = &mut self.receivers[peer as usize];
+        let receiver = &mut self.receivers[peer];
         let is_ignored = receiver.has_lagged(now) && (dispensable || !cluster.votes(peer));
         if is_ignored || !receiver.progress.waiting_helps(now) {
             return false;
@@ -259,7 +260,7 @@ impl Backpressure {
         let Cluster { config, net, .. } = cluster;
         let keeps_up = |&other: &u32| {
             let healthy = net.links.connection(other).is_some()
-                && !self.receivers[other as usize].pressed
+                && !self.receivers[other].pressed
                 && !net.peers[other].backlog_exceeds(config.limits.pressure_bytes / 2);
             other != peer && (healthy || other == config.me)
         };
@@ -276,7 +277,7 @@ impl Backpressure {
         now: Duration,
     ) -> bool {
         let Limits { queue_bytes, pressure_bytes, .. } = cluster.config.limits;
-        let (state, mut progress) = (&cluster.net.peers[peer], self.receivers[peer as usize].progress);
+        let (state, mut progress) = (&cluster.net.peers[peer], self.receivers[peer].progress);
         if cluster.net.links.connection(peer).and(state.boot).is_none() {
             // After this node has started or resumed, a peer has no connection until it next dials.
             progress.advanced_at = resumed_at + LAST_BACKOFF;

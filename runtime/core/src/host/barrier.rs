@@ -147,7 +147,7 @@ impl Barrier {
     fn view(&self, peers: &Peers, members: &Membership) -> Option<u64> {
         let mut hasher = StableHasher::new(0);
         for &member in &self.group {
-            hasher.word(if member == self.me { self.boot } else { peers[member].boot? });
+            hasher.word(if member == self.me { self.boot } else { peers.get(member)?.boot? });
         }
         (!members.is_misplaced()).then(|| hasher.finish())
     }

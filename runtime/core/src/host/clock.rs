@@ -10,6 +10,7 @@
 //! has reached. A request may not claim a later time, so no client and no minority of nodes can advance it.
 
 use super::membership::Membership;
+use super::shard::{ByNode, Shard};
 use super::{Config, PROGRESS_TIMEOUT};
 use crate::link::hello::Refusal;
 use crate::sessions::REMEMBERED_FOR;
@@ -42,7 +43,7 @@ pub(super) struct Clock {
     started_at: Duration,
     resumed_at: Duration,
     /// By peer: how far its clock is ahead of this node's.
-    leads: Vec<Lead>,
+    leads: ByNode<Lead>,
     /// How far the agreed time is ahead, if enough clocks are known.
     agreed: Lead,
     /// How far this node's clock is behind the median of all nodes.
@@ -50,8 +51,8 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    pub fn new(nodes: u32, now: Duration) -> Clock {
-        let (leads, agreed) = (vec![Lead::default(); nodes as usize], Lead::default());
+    pub fn new(shard: Shard, now: Duration) -> Clock {
+        let (leads, agreed) = (ByNode::new(shard, |_| Lead::default()), Lead::default());
         Clock { now, wall_ms: 0, started_at: now, resumed_at: now, leads, agreed, behind_ms: 0 }
     }
 
@@ -88,17 +89,17 @@ impl Clock {
 
     /// Forgets a peer's clock, which may have been set before a restart.
     pub(crate) fn reconnected(&mut self, peer: u32) {
-        self.leads[peer as usize] = Lead::default();
+        self.leads[peer] = Lead::default();
     }
 
     /// Records the payload of a peer's heartbeat, if it is a clock. Clocks do not jump while a node runs, so the
     /// difference stays valid.
     pub(crate) fn on_heartbeat(&mut self, peer: u32, payload: &[u8], config: &Config, members: &Membership) {
-        if !self.leads[peer as usize].read(payload, self.wall_ms) {
+        if !self.leads[peer].read(payload, self.wall_ms) {
             return;
         }
         self.agree(config, members);
-        let mut all: Vec<i64> = self.leads.iter().filter_map(|lead| lead.0).chain([0]).collect();
+        let mut all: Vec<i64> = self.leads.iter().filter_map(|(_, lead)| lead.0).chain([0]).collect();
         all.sort_unstable();
         // Of two middle values, use the earlier: refusing a request does no lasting harm.
         self.behind_ms = all[(all.len() - 1) / 2];
@@ -107,12 +108,10 @@ impl Clock {
     /// Takes the agreed time from the largest voting role of which a majority has told its clocks.
     fn agree(&mut self, config: &Config, members: &Membership) {
         let of_role = |role: usize| {
-            let is_member = |node: &u32| {
-                let is_near = *node == config.me || members.is_peer(*node);
-                usize::from(config.roles[*node as usize]) == role && is_near && !members.is_absent(*node)
-            };
-            let lead = |node: u32| if node == config.me { Some(0) } else { self.leads[node as usize].0 };
-            let mut leads = Vec::from_iter((0..config.roles.len() as u32).filter(is_member).map(lead));
+            let is_member =
+                |node: &u32| usize::from(config.roles[*node as usize]) == role && !members.is_absent(*node);
+            let lead = |node: u32| if node == config.me { Some(0) } else { self.leads[node].0 };
+            let mut leads = Vec::from_iter(config.shard.numbers().filter(is_member).map(lead));
             leads.sort_unstable_by_key(|lead| std::cmp::Reverse(*lead));
             Some((leads.len(), (*leads.get(leads.len() / 2)?)?))
         };

@@ -1,11 +1,12 @@
 //! The settings of a host.
 
 use super::SpeculationConfig;
+use super::shard::Shard;
 use crate::link::directory::Directory;
 use crate::link::extent::{Extent, PeerIncarnation};
 use crate::link::hello::{self, Dialler};
 use crate::link::version::Version;
-use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of};
+use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of, shards};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +63,8 @@ pub struct Config {
     pub votes: Vec<bool>,
     /// This node's number.
     pub me: u32,
+    /// The nodes that this node may connect to, and itself.
+    pub(super) shard: Shard,
     /// The partitions of each instance of this node's role.
     pub partitions: u32,
     /// The hash of the `agreed` parameters, or 0 if there are none. Nodes that differ in it refuse each other.
@@ -151,13 +154,16 @@ impl Config {
         let early =
             |name: &str| protocol.functions.as_deref().is_some_and(|functions| functions.bounds(name).early);
         let me = layout.index(position).0;
+        let mut roles = Vec::with_capacity(layout.nodes() as usize);
+        for (role, size) in (0u16..).zip(&layout.roles) {
+            roles.extend(std::iter::repeat_n(role, (size.instances * size.partitions) as usize));
+        }
         Config {
             names,
-            roles: (0..layout.nodes())
-                .filter_map(|node| Some(layout.position(NodeIndex(node))?.role))
-                .collect(),
+            roles,
             votes: protocol.role_infos.iter().map(|role| role.votes).collect(),
             me,
+            shard: Shard::of(me, layout.nodes(), shards(protocol, layout)),
             partitions: layout.roles[usize::from(position.role)].partitions,
             agreed_params: 0,
             has_diverged: false,

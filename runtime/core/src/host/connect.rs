@@ -687,8 +687,7 @@ impl<O: Environment> Host<O> {
 
     /// Records why a connection with a peer has failed, unless another one works. Returns whether the reason is new.
     fn note_refusal(&mut self, peer: u32, why: String) -> bool {
-        let unconnected =
-            self.net.peers.numbers().contains(&peer) && self.net.links.connection(peer).is_none();
+        let unconnected = self.net.peers.get(peer).is_some() && self.net.links.connection(peer).is_none();
         unconnected && self.net.peers[peer].refusal.replace(why.clone()) != Some(why)
     }
 }

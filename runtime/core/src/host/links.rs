@@ -6,6 +6,7 @@
 
 use super::conn::{Conn, Sock};
 use super::membership::Membership;
+use super::shard::ByNode;
 use super::{Config, PROGRESS_TIMEOUT};
 use std::collections::BTreeSet;
 use std::io;
@@ -100,7 +101,9 @@ pub(super) struct Links<S> {
     clients: usize,
     /// Connections whose socket or buffer may hold more input, in the order in which they are read.
     readable: Vec<usize>,
-    routes: Vec<Route>,
+    routes: ByNode<Route>,
+    /// The number of nodes in the deployment.
+    nodes: usize,
     /// When this node next dials the higher-numbered nodes that it has no connection with.
     probe_at: Duration,
 }
@@ -116,7 +119,8 @@ impl<S: Sock> Links<S> {
             tools: BTreeSet::new(),
             clients: 0,
             readable: Vec::new(),
-            routes: (0..config.names.len() as u32).map(route).collect(),
+            routes: ByNode::new(config.shard, route),
+            nodes: config.names.len(),
             // Otherwise a whole group would wait for the backoff of the nodes that dial this one.
             probe_at: if config.fate.len() > 1 { now } else { now + SILENT },
         }
@@ -150,7 +154,7 @@ impl<S: Sock> Links<S> {
 
     pub(crate) fn has_room(&self, max_clients: usize) -> bool {
         let open = self.strangers.len() + self.tools.len() + self.clients;
-        open < max_clients.saturating_add(self.routes.len() + STRANGERS)
+        open < max_clients.saturating_add(self.nodes + STRANGERS)
     }
 
     /// The oldest connection of neither a node nor a client, once it has had time for a handshake. It is of the more
@@ -175,11 +179,11 @@ impl<S: Sock> Links<S> {
         now: Duration,
         open: impl FnOnce(usize) -> io::Result<S>,
     ) -> io::Result<()> {
-        let route = &mut self.routes[peer as usize];
+        let route = &mut self.routes[peer];
         route.backoff = (route.backoff * 2).clamp(FIRST_BACKOFF, LAST_BACKOFF);
         route.dial_at = Some(now + route.backoff);
         let number = self.open(With::Dialled(peer), now, open)?;
-        let route = &mut self.routes[peer as usize];
+        let route = &mut self.routes[peer];
         (route.link, route.dial_at) = (Some(number), None);
         Ok(())
     }
@@ -207,8 +211,7 @@ impl<S: Sock> Links<S> {
             With::Tool => self.tools.extend(stranger),
             With::Client(_) => self.clients += 1,
             With::Node(peer) => {
-                self.routes[peer as usize] =
-                    Route { link: Some(link.number), dial_at: None, backoff: Duration::ZERO };
+                self.routes[peer] = Route { link: Some(link.number), dial_at: None, backoff: Duration::ZERO };
             }
             With::Stranger | With::Dialled(_) | With::HelloSent(_) => {
                 unreachable!("a handshake identifies the other end")
@@ -224,7 +227,7 @@ impl<S: Sock> Links<S> {
             With::Tool => _ = self.tools.remove(&(link.opened, link.number)),
             With::Client(_) => self.clients -= 1,
             With::Dialled(peer) | With::HelloSent(peer) | With::Node(peer) => {
-                let route = &mut self.routes[peer as usize];
+                let route = &mut self.routes[peer];
                 route.link.take_if(|number| *number == link.number)?;
                 if members.dials(peer) {
                     route.dial_at = Some(now + route.backoff.max(FIRST_BACKOFF));
@@ -237,7 +240,7 @@ impl<S: Sock> Links<S> {
 
     /// The number of the connection to a peer, which may still be in its handshake.
     pub fn route(&self, peer: u32) -> Option<usize> {
-        self.routes[peer as usize].link
+        self.routes.get(peer)?.link
     }
 
     /// The connection to a peer that has completed its handshake.
@@ -251,36 +254,36 @@ impl<S: Sock> Links<S> {
 
     /// Returns the connection that a new one replaces. Closing it then does not schedule a dial.
     pub(crate) fn detach(&mut self, peer: u32) -> Option<usize> {
-        self.routes[peer as usize].link.take()
+        self.routes[peer].link.take()
     }
 
     pub(crate) fn is_dial_due(&self, peer: u32, now: Duration) -> bool {
-        self.routes[peer as usize].dial_at.is_some_and(|at| at <= now)
+        self.routes[peer].dial_at.is_some_and(|at| at <= now)
     }
 
     pub(crate) fn next_dial(&self) -> Option<Duration> {
-        self.routes.iter().filter_map(|route| route.dial_at).min()
+        self.routes.iter().filter_map(|(_, route)| route.dial_at).min()
     }
 
     /// Moves a scheduled dial forward, because the peer is known to be up.
     pub(crate) fn dial_now(&mut self, peer: u32, now: Duration) {
-        self.routes[peer as usize].dial_at.iter_mut().for_each(|at| *at = now);
+        self.routes[peer].dial_at.iter_mut().for_each(|at| *at = now);
     }
 
     /// Sets the longest backoff, because the peer has refused the handshake.
     pub(crate) fn back_off(&mut self, peer: u32) {
-        self.routes[peer as usize].backoff = LAST_BACKOFF;
+        self.routes[peer].backoff = LAST_BACKOFF;
     }
 
     /// Restarts the schedule of a peer that has joined, left or moved.
     pub fn reschedule(&mut self, peer: u32, members: &Membership, now: Duration) {
-        let route = &mut self.routes[peer as usize];
+        let route = &mut self.routes[peer];
         (route.backoff, route.dial_at) = (Duration::ZERO, members.dials(peer).then_some(now));
     }
 
     /// Schedules a dial for each peer that needs one and has neither a connection nor a schedule.
     pub(crate) fn schedule_missing(&mut self, members: &Membership, now: Duration) {
-        for (peer, route) in (0..).zip(&mut self.routes).filter(|(_, route)| route.link.is_none()) {
+        for (peer, route) in self.routes.iter_mut().filter(|(_, route)| route.link.is_none()) {
             route.dial_at = route.dial_at.or(members.dials(peer).then_some(now));
         }
     }

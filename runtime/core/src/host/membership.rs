@@ -13,10 +13,10 @@
 //! and what that node sends at once may be dropped.
 
 use super::peers::Peers;
+use super::shard::ByNode;
 use super::{Config, PROGRESS_TIMEOUT};
 use crate::link::directory::Directory;
 use crate::link::hello::Refusal;
-use crate::node::{Node, NodeIndex, shard_of};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -44,14 +44,6 @@ pub enum MembershipError {
     Down(String),
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum Slot {
-    Taken,
-    Empty,
-    /// The node belongs to another shard, so the two never connect.
-    Foreign,
-}
-
 pub(super) struct Membership {
     me: u32,
     /// This node's address according to its own deployment file.
@@ -59,7 +51,8 @@ pub(super) struct Membership {
     directory: Directory,
     /// Changes that the end of this round's input adopts.
     news: Directory,
-    slots: Vec<Slot>,
+    /// Whether each member slot has a node.
+    is_taken: ByNode<bool>,
     /// Since when the directory is as recent as a peer's: this node has met a peer, or has none.
     informed_at: Option<Duration>,
     /// This node has met all peers at some time.
@@ -74,22 +67,16 @@ pub(super) struct Membership {
 
 impl Membership {
     /// Takes the directory out of `config`.
-    pub fn new(config: &mut Config, node: &dyn Node, now: Duration) -> Membership {
+    pub fn new(config: &mut Config, now: Duration) -> Membership {
         let (me, directory) = (config.me, std::mem::take(&mut config.directory));
-        let shard = |number| shard_of(NodeIndex(number), node.shards());
-        let slot = |peer| match shard(peer) == shard(me) {
-            true if directory.is_absent(peer) => Slot::Empty,
-            true => Slot::Taken,
-            false => Slot::Foreign,
-        };
-        let slots: Vec<Slot> = (0..config.names.len() as u32).map(slot).collect();
-        let alone = (0..).zip(&slots).all(|(peer, slot)| peer == me || *slot != Slot::Taken);
+        let is_taken = ByNode::new(config.shard, |peer| !directory.is_absent(peer));
+        let alone = is_taken.iter().all(|(peer, is_taken)| peer == me || !is_taken);
         let mut members = Membership {
             me,
             address: config.address,
             directory,
             news: Directory::default(),
-            slots,
+            is_taken,
             informed_at: alone.then_some(now),
             met_all: alone,
             misplaced: false,
@@ -114,12 +101,12 @@ impl Membership {
     /// Whether the member slot is empty, or belongs to another shard.
     #[inline]
     pub fn is_absent(&self, peer: u32) -> bool {
-        self.slots[peer as usize] != Slot::Taken
+        self.is_taken.get(peer) != Some(&true)
     }
 
     /// Whether `node` is another node of this node's shard.
     pub(crate) fn is_peer(&self, node: u32) -> bool {
-        node != self.me && self.slots.get(node as usize).is_some_and(|slot| *slot != Slot::Foreign)
+        node != self.me && self.is_taken.get(node).is_some()
     }
 
     /// Whether this node dials the peer while they have no connection.
@@ -215,8 +202,7 @@ impl Membership {
         let changed = self.directory.merge(&std::mem::take(&mut self.news));
         for &node in &changed {
             if self.is_peer(node) {
-                self.slots[node as usize] =
-                    if self.directory.is_absent(node) { Slot::Empty } else { Slot::Taken };
+                self.is_taken[node] = !self.directory.is_absent(node);
             }
         }
         changed

@@ -38,6 +38,7 @@ mod quota;
 mod receive;
 mod replicas;
 mod send;
+mod shard;
 mod speculation;
 mod step;
 mod trace;
@@ -114,32 +115,29 @@ impl<O: Environment> Host<O> {
         mut outside: O,
         now: Duration,
     ) -> Result<Host<O>, O::Error> {
-        let nodes = config.names.len() as u32;
         let appended = outside.durable()?;
-        let members = Membership::new(&mut config, &*node, now);
+        let members = Membership::new(&mut config, now);
         let speculation = config.speculates.take().map(|speculates| {
             Box::new(Speculation::new(speculates, &config, members.directory(), &*node, appended))
         });
         let accepted = speculation.as_ref().is_none_or(|speculation| !speculation.fencing.is_unheard());
-        let mut out = Outbox::default();
-        out.batches.resize_with(nodes as usize, Default::default);
         Ok(Host {
             outside,
             counters: Counters::default(),
-            clock: Clock::new(nodes, now),
+            clock: Clock::new(config.shard, now),
             node,
-            out,
+            out: Outbox::default(),
             steps: step::Steps::new(config.boot),
             quota: quota::Quota::new(config.requests_per_round),
             watched: gone::Watched::default(),
             net: Network {
                 links: links::Links::new(&config, &members, now),
-                peers: peers::Peers::new(nodes, std::mem::take(&mut config.met), now),
+                peers: peers::Peers::new(config.shard, std::mem::take(&mut config.met), now),
                 clients: clients::Clients::default(),
             },
             members,
             barrier: Barrier::new(&config),
-            backpressure: Backpressure::new(nodes, now),
+            backpressure: Backpressure::new(config.shard, now),
             durability: Durability::new(appended, config.stateless, accepted),
             replicas: replicas::Replicas::new(config.has_diverged),
             tracer: trace::Tracer::default(),
@@ -225,7 +223,7 @@ impl<O: Environment> Host<O> {
     /// Moves a node to `address` from the next round on, or removes it if that is `None`. This supersedes the process
     /// that had the member slot.
     pub fn change(&mut self, node: u32, address: Option<SocketAddr>) -> Result<(), MembershipError> {
-        if !self.net.peers.numbers().contains(&node) {
+        if node as usize >= self.config.names.len() {
             return Err(MembershipError::NoSuchNode(node));
         }
         if let Some(speculation) = self.speculation.as_ref().filter(|s| address.is_none() && s.with(node)) {
@@ -338,7 +336,7 @@ impl<O: Environment> Host<O> {
     pub fn is_full(&self) -> bool {
         self.speculation.as_ref().is_some_and(|speculation| {
             let held: usize =
-                self.net.peers.iter().map(|peer| peer.stream.queued() - peer.stream.due()).sum();
+                self.net.peers.iter().map(|(_, peer)| peer.stream.queued() - peer.stream.due()).sum();
             speculation.journal.len() + held > self.config.limits.queue_bytes
         })
     }
@@ -389,26 +387,26 @@ impl<O: Environment> Host<O> {
 
     /// Whether this node, or an earlier incarnation, has met that one with a WAL.
     pub fn has_met(&self, NodeIndex(node): NodeIndex) -> bool {
-        self.net.peers[node].last_known.durable.epoch > 0
+        self.net.peers.get(node).is_some_and(|peer| peer.last_known.durable.epoch > 0)
     }
 
     /// The status of another node.
     pub fn peer(&self, NodeIndex(node): NodeIndex, now: Duration) -> PeerStatus<'_> {
-        let (peer, connected) = (&self.net.peers[node], self.net.links.connection(node).is_some());
+        let (peer, connected) = (self.net.peers.get(node), self.net.links.connection(node).is_some());
         let fencing = self.speculation.as_ref().map(|speculation| &speculation.fencing);
         PeerStatus {
             name: self.config.name_of(node),
             connected,
             silent: now.saturating_sub(self.net.heard_at(node)),
-            queued: peer.stream.due(),
+            queued: peer.map_or(0, |peer| peer.stream.due()),
             pressed: self.backpressure.delays(node, &self.cluster(), now),
-            given_up: !connected && peer.is_evicted(),
+            given_up: !connected && peer.is_some_and(peers::Peer::is_evicted),
             awaited: self.waits_for().any(|other| other == node),
             is_fencing_coordinator: fencing.is_some_and(|fencing| fencing.other() == Some(node)),
             cut_off: fencing.is_some_and(|fencing| fencing.has_cut_off(node)),
             stuck: fencing.is_some_and(|fencing| fencing.is_stuck(node)),
             absent: self.members.is_absent(node),
-            refusal: peer.refusal.as_deref(),
+            refusal: peer.and_then(|peer| peer.refusal.as_deref()),
         }
     }
 }

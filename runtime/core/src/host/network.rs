@@ -24,7 +24,8 @@ impl<S: Sock> Network<S> {
 
     /// When something last arrived from a peer.
     pub(crate) fn heard_at(&self, peer: u32) -> Duration {
-        self.links.connection(peer).map_or(self.peers[peer].heard_at, |link| link.conn.last_heard)
+        let earlier = self.peers.get(peer).map_or(Duration::ZERO, |peer| peer.heard_at);
+        self.links.connection(peer).map_or(earlier, |link| link.conn.last_heard)
     }
 
     /// Whether every open connection has taken all released output.

@@ -4,12 +4,13 @@
 //! or connection has new output is in the dirty list until the round's write.
 
 use super::PROGRESS_TIMEOUT;
+use super::shard::{ByNode, Shard};
 use crate::link::Eviction;
 use crate::link::directory::Directory;
 use crate::link::extent::PeerIncarnation;
 use crate::link::stream::Stream;
 use std::collections::BTreeMap;
-use std::ops::{Index, IndexMut, Range};
+use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
 /// The longest interval between two saves of the peers' WAL positions. A new or lost connection causes one, too.
@@ -46,8 +47,8 @@ impl Peer {
 }
 
 pub(super) struct Peers {
-    /// By node number. The entry of this node itself stays unused.
-    peers: Vec<Peer>,
+    /// The entry of this node itself stays unused.
+    peers: ByNode<Peer>,
     dirty: Vec<u32>,
     /// The incarnations that were last saved, and when the next save is due.
     saved: BTreeMap<u32, PeerIncarnation>,
@@ -55,29 +56,35 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub fn new(nodes: u32, saved: BTreeMap<u32, PeerIncarnation>, now: Duration) -> Peers {
+    pub fn new(shard: Shard, saved: BTreeMap<u32, PeerIncarnation>, now: Duration) -> Peers {
         let peer =
             |peer| Peer { last_known: saved.get(&peer).copied().unwrap_or_default(), ..Peer::default() };
-        Peers { peers: (0..nodes).map(peer).collect(), dirty: Vec::new(), saved, save_at: now }
+        Peers { peers: ByNode::new(shard, peer), dirty: Vec::new(), saved, save_at: now }
+    }
+
+    /// The nodes of this node's shard.
+    #[inline]
+    pub fn numbers(&self) -> impl Iterator<Item = u32> + use<> {
+        self.peers.shard().numbers()
     }
 
     #[inline]
-    pub fn numbers(&self) -> Range<u32> {
-        0..self.peers.len() as u32
+    pub fn get(&self, peer: u32) -> Option<&Peer> {
+        self.peers.get(peer)
     }
 
     pub fn get_mut(&mut self, peer: u32) -> Option<&mut Peer> {
-        self.peers.get_mut(peer as usize)
+        self.peers.get_mut(peer)
     }
 
     #[inline]
-    pub fn iter(&self) -> impl Iterator<Item = &Peer> {
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &Peer)> {
         self.peers.iter()
     }
 
     /// The last known incarnation of a peer, unless it may have run at an address that the peer had already left.
     pub(crate) fn last_incarnation(&self, peer: u32, directory: &Directory) -> Option<PeerIncarnation> {
-        let last_known = self[peer].last_known;
+        let last_known = self.get(peer)?.last_known;
         let counts = last_known.slot_version >= directory.version(peer)
             || last_known.incarnation < directory.since(peer);
         (last_known.incarnation > 0 && counts).then_some(last_known)
@@ -97,7 +104,7 @@ impl Peers {
     #[inline]
     pub(crate) fn each_dirty(&mut self, mut visit: impl FnMut(u32, &mut Stream)) {
         for &peer in &self.dirty {
-            visit(peer, &mut self.peers[peer as usize].stream);
+            visit(peer, &mut self.peers[peer].stream);
         }
     }
 
@@ -128,7 +135,7 @@ impl Peers {
     ) -> Option<&BTreeMap<u32, PeerIncarnation>> {
         // Saves are frequent at first: only its first records distinguish a young WAL from an empty one.
         self.save_at = now + now.saturating_sub(resumed_at).clamp(PROGRESS_TIMEOUT, SAVE_EVERY);
-        let known = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.last_known));
+        let known = self.iter().map(|(peer, state)| (peer, state.last_known));
         let known = known.filter(|(_, last_known)| last_known.incarnation > 0).collect();
         (std::mem::replace(&mut self.saved, known) != self.saved).then_some(&self.saved)
     }
@@ -139,13 +146,13 @@ impl Index<u32> for Peers {
 
     #[inline]
     fn index(&self, peer: u32) -> &Peer {
-        &self.peers[peer as usize]
+        &self.peers[peer]
     }
 }
 
 impl IndexMut<u32> for Peers {
     #[inline]
     fn index_mut(&mut self, peer: u32) -> &mut Peer {
-        &mut self.peers[peer as usize]
+        &mut self.peers[peer]
     }
 }

@@ -260,7 +260,7 @@ impl<O: Environment> Host<O> {
                     self.on_reject(peer, payload, now)?
                 }
                 (With::HelloSent(_) | With::Node(_), Kind::Directory) => {
-                    let changes = Directory::decode(payload, self.net.peers.numbers().end);
+                    let changes = Directory::decode(payload, self.config.names.len() as u32);
                     self.members.learn(&changes.ok_or_else(|| End::Malformed("malformed directory".into()))?);
                 }
                 // The sender may be a process that its node has left behind. The next round decides.

@@ -85,10 +85,8 @@ impl<O: Environment> Host<O> {
 
     /// The heartbeat payload for a peer, if it is another replica.
     pub(super) fn history_report(&self, peer: u32) -> Option<Vec<u8>> {
-        let histories = self.histories();
-        if histories.is_empty() && self.replicas.is_sound()
-            || self.other_replicas().all(|other| other != peer)
-        {
+        let histories = self.other_replicas().any(|other| other == peer).then(|| self.histories())?;
+        if histories.is_empty() && self.replicas.is_sound() {
             return None;
         }
         let theirs = |at: usize| self.replicas.others.get(&peer)?.ranges.get(at).copied();

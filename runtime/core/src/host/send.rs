@@ -66,7 +66,9 @@ impl<O: Environment> Host<O> {
             return false;
         }
         self.counters.messages_out += count as u64;
-        if self.net.peers[to].stream.open_len() == 0 {
+        // A node of another shard is never connected.
+        let Some(peer) = self.net.peers.get(to) else { return false };
+        if peer.stream.open_len() == 0 {
             self.net.peers.mark_dirty(to);
         }
         let (stream, pressed) = (&mut self.net.peers[to].stream, self.backpressure.has_backpressure());

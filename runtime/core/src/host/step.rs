@@ -1,5 +1,6 @@
 //! The second step of a round: running macro-steps on the node's inbox.
 
+use super::shard::SPARE_BATCHES;
 use super::{Environment, Exit, Host, HostObserver, Input, Span, Throttle, WARN_EVERY};
 use crate::id::Req;
 use crate::link::frame::Cause;
@@ -170,13 +171,28 @@ impl<O: Environment> Host<O> {
             }
             self.counters.batch(std::mem::take(&mut self.steps.inputs));
             self.counters.steps += 1;
+            if self.out.batches.is_empty() {
+                self.take_batches();
+            }
             self.ticks(now_ms, observer)?;
+            if !self.config.shard.is_only() {
+                SPARE_BATCHES.set(std::mem::take(&mut self.out.batches));
+            }
             observer.stepped(&*self.node);
             if self.steps.own.is_empty() || self.has_long_responses() {
                 return Ok(());
             }
         }
         Ok(())
+    }
+
+    /// Gives the outbox an empty batch for each node.
+    #[cold]
+    fn take_batches(&mut self) {
+        if !self.config.shard.is_only() {
+            self.out.batches = SPARE_BATCHES.take();
+        }
+        self.out.batches.resize_with(self.config.names.len(), Default::default);
     }
 
     /// Runs the ticks of one macro-step.

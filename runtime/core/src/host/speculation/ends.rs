@@ -150,7 +150,7 @@ impl Speculation {
         peers: &mut Peers,
     ) -> Result<(), WireError> {
         let (node, reported) = read(payload)?;
-        if !peers.numbers().contains(&node) {
+        if node as usize >= self.nodes.len() {
             return Err(WireError::Invalid("a node that there is not"));
         }
         // Other nodes may have accepted a data directory that this node would refuse.
@@ -177,7 +177,8 @@ impl Speculation {
 
     /// Requires every later data directory of `node` to hold the records that it has reported as durable.
     pub(crate) fn remember_position(&self, node: u32, peers: &mut Peers) {
-        let (known, last_known) = (&self.known[node as usize], &mut peers[node].last_known);
+        let Some(peer) = peers.get_mut(node) else { return };
+        let (known, last_known) = (&self.known[node as usize], &mut peer.last_known);
         if known.incarnation == last_known.incarnation {
             last_known.durable.record = last_known.durable.record.max(known.durable);
         }
