@@ -41,6 +41,8 @@ mod migrate;
 mod new;
 #[path = "operating/node/args.rs"]
 mod node;
+#[path = "operating/place/args.rs"]
+mod place;
 #[cfg(feature = "protocols")]
 #[path = "services/read_atomic/args.rs"]
 mod read_atomic;
@@ -83,6 +85,7 @@ pub use member::{Member, MemberCommand};
 pub use migrate::Migrate;
 pub use new::New;
 pub use node::Node;
+pub use place::Place;
 #[cfg(feature = "protocols")]
 pub use read_atomic::ReadAtomic;
 pub use replace::Replace;
@@ -158,6 +161,11 @@ pub enum Command {
     /// With several protocols, the first is the original and the others are scaled versions of it. They are measured in
     /// turn, and compared by measured throughput and by the CPU time of the busiest node.
     Bench(Bench),
+    /// Write all addresses of a deployment file, for a list of hosts
+    ///
+    /// Keeps the instances of a role on different hosts, and balances the load. If the file has addresses, moves as few
+    /// nodes as it can, keeps a copy of the old file, and says which data directories must follow. Contacts no host.
+    Place(Place),
     /// Allow the first start of a deployment's nodes on this machine
     ///
     /// A node with durable state does not start empty by itself, since it may have lost its disk. Run this once on each

@@ -104,7 +104,8 @@ pub(crate) fn enter_environment(path: &Path) -> Result<()> {
     Err(command.arg0(words.next().unwrap_or_default()).args(words).envs(missing).exec()).context(failed)
 }
 
-fn protocol_of(file: &DeploymentFile, protocols: &Protocols) -> Result<&'static dyn Protocol> {
+/// The protocol of this program that the file names.
+pub(crate) fn protocol_of(file: &DeploymentFile, protocols: &Protocols) -> Result<&'static dyn Protocol> {
     match file.protocol_name() {
         Some(name) => named(protocols, name)
             .with_context(|| format!("{}:{}", file.path().display(), file.line(&["protocol"]).unwrap_or(1))),

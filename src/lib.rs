@@ -134,6 +134,7 @@ fn dispatch(command: &Command, protocols: &Protocols) -> Result {
         #[cfg(feature = "bench")]
         Command::Bench(args) => scaling::bench::run(args, protocols),
         Command::Init(args) => operating::init::run(args, protocols),
+        Command::Place(args) => operating::place::run(args, protocols),
         Command::Node(args) => operating::node::run(args, protocols),
         Command::Deploy(args) => operating::deploy::run(args, protocols),
         #[cfg(feature = "tls")]

@@ -12,6 +12,7 @@ pub mod inspect;
 pub mod member;
 pub mod migrate;
 pub mod node;
+pub mod place;
 pub mod platform;
 pub mod replace;
 pub mod rescale;

@@ -16,6 +16,7 @@ mod kv;
 mod main_job;
 mod new;
 mod pinned;
+mod place;
 mod releases;
 mod rewritten;
 mod scale;

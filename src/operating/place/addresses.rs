@@ -1,0 +1,128 @@
+//! Hosts and ports as a deployment file has them. No name is looked up.
+
+use crate::exit::{Result, usage};
+use anabranch::deploy::{DeploymentFile, RoleDeployment};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use toml_edit::{Array, Value};
+
+/// The longest line of addresses.
+const WIDTH: usize = 100;
+
+/// A host in its canonical spelling: a name in lowercase, or an IP address, in brackets for IPv6.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Host(pub String);
+
+impl Host {
+    fn parse(text: &str) -> Option<Host> {
+        let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+        let is_name = text.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
+            && text.contains(|c: char| c.is_ascii_alphabetic());
+        match bare.parse::<IpAddr>() {
+            Ok(ip) if ip.is_unspecified() || ip.is_multicast() => None,
+            Ok(IpAddr::V4(ip)) => Some(Host(ip.to_string())),
+            Ok(IpAddr::V6(ip)) => Some(Host(format!("[{ip}]"))),
+            Err(_) => is_name.then(|| Host(text.to_ascii_lowercase())),
+        }
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        let name = self.0.trim_matches(['[', ']', '.']);
+        name.rsplit('.').next() == Some("localhost") || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    /// Whether both are the same host, as far as their spellings show.
+    pub fn is(&self, other: &Host) -> bool {
+        self == other || [self, other].iter().all(|host| ["localhost", "127.0.0.1"].contains(&&*host.0))
+    }
+}
+
+/// Checks the hosts of the command line.
+pub(super) fn hosts(texts: &[String]) -> Result<Vec<Host>> {
+    let mut hosts: Vec<Host> = Vec::new();
+    for text in texts {
+        let host = Host::parse(text).ok_or_else(|| match split(text) {
+            Some((Host(host), port)) => usage(format!(
+                "the host `{text}` has a port\n  help: write `{host}`, and `--port {port}` for the first port"
+            )),
+            None => usage(format!(
+                "`{text}` is not a host\n  help: write a name or an IP address, as in `db1`, `10.0.0.1` or `fd00::1`"
+            )),
+        })?;
+        if hosts.iter().any(|other| other.is(&host)) {
+            return Err(usage(format!("the host `{text}` is named twice\n  help: name each host once")));
+        }
+        hosts.push(host);
+    }
+    match hosts.iter().find(|host| host.is_loopback()).filter(|_| !hosts.iter().all(Host::is_loopback)) {
+        Some(Host(host)) => Err(usage(format!(
+            "the other hosts cannot reach `{host}`\n  help: write this machine's name or address in their network"
+        ))),
+        None => Ok(hosts),
+    }
+}
+
+fn split(address: &str) -> Option<(Host, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((Host::parse(host)?, port.parse().ok()?))
+}
+
+/// The present address of each node of a role. If their number is wrong, the list is taken to be from before a change
+/// of `partitions`, or else of `instances`.
+pub(super) fn present(file: &DeploymentFile, role: &RoleDeployment) -> Vec<Option<(Host, u16)>> {
+    let written = file.addresses(&role.name);
+    let (instances, partitions) = (role.instances as usize, role.partitions as usize);
+    let is_repartitioned = partitions > 1 && written.len().is_multiple_of(instances);
+    let stride = if is_repartitioned { written.len() / instances } else { partitions };
+    let address = |node: usize| {
+        let (instance, partition) = (node / partitions, node % partitions);
+        split(written.get(instance * stride + partition).filter(|_| partition < stride)?)
+    };
+    (0..instances * partitions).map(address).collect()
+}
+
+/// The port of `listen` in a table.
+pub(super) fn listen_port(file: &DeploymentFile, table: &str) -> Option<u16> {
+    file.string(&[table, "listen"])?.rsplit_once(':')?.1.parse().ok()
+}
+
+/// The ports of the monitor and the gateway of a deployment with that many nodes.
+pub(super) fn server_ports(file: &DeploymentFile, nodes: usize) -> BTreeSet<u16> {
+    let monitors = if file.get(&["workers"]).is_some() { 1 } else { nodes };
+    let monitor =
+        listen_port(file, "monitor").into_iter().flat_map(|first| (first..=u16::MAX).take(monitors));
+    monitor.chain(listen_port(file, "gateway")).collect()
+}
+
+/// All ports of a deployment.
+pub(super) fn all_ports(file: &DeploymentFile) -> BTreeSet<u16> {
+    let written = Vec::from_iter(file.keys(&["roles"]).iter().flat_map(|role| file.addresses(role)));
+    let mut ports = server_ports(file, written.len());
+    ports.extend(written.into_iter().filter_map(split).map(|(_, port)| port));
+    ports
+}
+
+/// Sets a role's addresses. A long list is wrapped, and each partitioned instance then starts a line.
+pub(super) fn write(file: &mut DeploymentFile, role: &RoleDeployment, addresses: &[String]) {
+    // An unchanged list keeps the comments inside it.
+    if file.addresses(&role.name) == addresses {
+        return;
+    }
+    let width = |address: &String| address.len() + 4;
+    if addresses.iter().map(width).sum::<usize>() <= WIDTH - "addresses = ".len() {
+        return file.set_addresses(&role.name, addresses);
+    }
+    let (mut list, mut column) = (Array::new(), WIDTH);
+    for (node, address) in (0u32..).zip(addresses) {
+        let starts_instance = role.partitions > 1 && node.is_multiple_of(role.partitions);
+        let starts_line = starts_instance || column + width(address) > WIDTH;
+        column = width(address) + if starts_line { 4 } else { column };
+        list.push_formatted(
+            Value::from(address.as_str()).decorated(if starts_line { "\n    " } else { " " }, ""),
+        );
+    }
+    list.set_trailing_comma(true);
+    list.set_trailing("\n");
+    file.set(&["roles", &role.name, "addresses"], list);
+}

@@ -1,0 +1,24 @@
+//! The options of `anabranch place`. The doc comments are the text of `--help`.
+
+use clap::Args;
+use std::path::PathBuf;
+
+/// `anabranch place`
+#[derive(Debug, Args)]
+pub struct Place {
+    /// The deployment file, which is edited
+    #[arg(value_name = "DEPLOYMENT.toml")]
+    pub deployment: PathBuf,
+    /// All hosts, as names or IP addresses without ports
+    #[arg(value_name = "HOST", required = true)]
+    pub hosts: Vec<String>,
+    /// Set `workers`: run each host's nodes in one process, on at most N threads
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub workers: Option<u32>,
+    /// The first port on each host; by default 7000, and nodes that stay on their hosts keep their ports
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// Print the placement, and write nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
