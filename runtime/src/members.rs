@@ -12,7 +12,9 @@ use anabranch_core::link::directory::Directory;
 use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, shard_of, shards};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 /// A change to a node's member slot.
@@ -61,6 +63,45 @@ impl fmt::Display for ChangeError {
 /// A node that does not respond within this time counts as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How many nodes of one worker [`ask_all`] asks at once.
+const LANES: usize = 8;
+
+/// Calls `ask` for all `nodes` concurrently, and returns the results in their order.
+///
+/// Each worker gets at most `LANES` threads, and a thread ends at its first slow failure. So a silent worker costs one
+/// timeout however many nodes it has, and its remaining nodes count as timed out.
+pub fn ask_all<T: Send>(
+    deployment: &Deployment,
+    nodes: &[NodeIndex],
+    ask: impl Fn(NodeIndex) -> Result<T, QueryError> + Sync,
+) -> Vec<(NodeIndex, Result<T, QueryError>)> {
+    // Callers keep the connections.
+    crate::start::raise_file_limit();
+    let (addresses, mut workers) = (deployment.addresses(), BTreeMap::<_, Vec<NodeIndex>>::new());
+    for &node in nodes {
+        let address = addresses.as_ref().map(|all| all[node.0 as usize]);
+        workers.entry((address, deployment.workers.is_none().then_some(node))).or_default().push(node);
+    }
+    let queues = Vec::from_iter(workers.into_values().map(|nodes| (nodes.len(), Mutex::new(nodes))));
+    let lane = &|queue: &Mutex<Vec<NodeIndex>>| {
+        let next = || queue.lock().expect("the lock is not poisoned").pop();
+        let (mut responses, mut is_silent) = (Vec::new(), false);
+        while !is_silent && let Some(node) = next() {
+            let (began, response) = (Instant::now(), ask(node));
+            is_silent = response.is_err() && began.elapsed() >= Duration::from_secs(1);
+            responses.push((node, response));
+        }
+        responses
+    };
+    let mut responses: BTreeMap<_, _> = std::thread::scope(|scope| {
+        let lanes = queues.iter().flat_map(|(nodes, queue)| std::iter::repeat_n(queue, LANES.min(*nodes)));
+        let threads = Vec::from_iter(lanes.map(|queue| scope.spawn(move || lane(queue))));
+        threads.into_iter().flat_map(|thread| thread.join().expect("it does not panic")).collect()
+    });
+    let unasked = || Err(QueryError::from(io::Error::from(ErrorKind::TimedOut)));
+    nodes.iter().map(|&node| (node, responses.remove(&node).unwrap_or_else(unasked))).collect()
+}
+
 /// The protocol's `membership` request, if the protocol tracks voting members of `role` (or of the role that `role` is
 /// a part of) instead of counting member slots.
 ///
@@ -85,6 +126,15 @@ pub struct Survey<'a> {
 impl<'a> Survey<'a> {
     /// Queries all nodes in parallel, then queries again any node that the responses place at another address.
     pub fn take(protocol: &'a dyn Protocol, deployment: &Deployment) -> Survey<'a> {
+        Survey::of(protocol, deployment, None)
+    }
+
+    /// Like [`Survey::take`], but queries only the shard of `node`. All other nodes count as unreachable.
+    pub fn of_shard(protocol: &'a dyn Protocol, deployment: &Deployment, node: NodeIndex) -> Survey<'a> {
+        Survey::of(protocol, deployment, Some(node))
+    }
+
+    fn of(protocol: &'a dyn Protocol, deployment: &Deployment, shard: Option<NodeIndex>) -> Survey<'a> {
         let directory = deployment.directory().unwrap_or_default();
         let mut survey = Survey {
             protocol,
@@ -99,9 +149,11 @@ impl<'a> Survey<'a> {
             // If no node responded, try the empty slots too: all initial members may have left.
             let nobody = !tried.is_empty() && survey.answers.values().all(Result::is_err);
             let slots = (0..deployment.layout().nodes()).map(NodeIndex);
+            let slots = slots.filter(|&node| shard.is_none_or(|one| survey.share_shard(one, node)));
             let asked = slots.filter(|node| nobody || !survey.directory.is_absent(node.0));
-            let nodes: Vec<NodeIndex> =
-                asked.filter(|&node| tried.insert((node, survey.address(node)))).collect();
+            let addresses = survey.deployment.addresses();
+            let address = |node: NodeIndex| addresses.as_ref().map(|all| all[node.0 as usize]);
+            let nodes: Vec<NodeIndex> = asked.filter(|&node| tried.insert((node, address(node)))).collect();
             if nodes.is_empty() {
                 survey.answers.retain(|node, _| !survey.directory.is_absent(node.0));
                 if survey.answers.values().any(Result::is_err) {
@@ -110,16 +162,11 @@ impl<'a> Survey<'a> {
                 return survey;
             }
             let deployment = &survey.deployment;
-            let ask = |node| {
+            let ask = |node: NodeIndex| {
                 let mut control = Control::connect_within(protocol, deployment, node, RESPONSE_TIMEOUT)?;
                 Ok((control.directory()?, control.stats()?, control))
             };
-            let answers: Vec<Result<(Directory, NodeStats, Control), QueryError>> =
-                std::thread::scope(|threads| {
-                    let asking: Vec<_> = nodes.iter().map(|&node| threads.spawn(move || ask(node))).collect();
-                    asking.into_iter().map(|asking| asking.join().expect("it does not panic")).collect()
-                });
-            for (node, answer) in nodes.into_iter().zip(answers) {
+            for (node, answer) in ask_all(deployment, &nodes, ask) {
                 answer.iter().for_each(|(heard, ..)| _ = survey.directory.merge(heard));
                 survey.answers.insert(node, answer.map(|(_, stats, control)| (control, stats)));
             }
@@ -129,13 +176,16 @@ impl<'a> Survey<'a> {
     /// Fetches the statistics again. Those taken before waiting for an unreachable node are stale, and may still show a
     /// node that had just stopped as alive.
     fn refresh(&mut self) {
-        for answer in self.answers.values_mut() {
-            let Ok((control, stats)) = answer else { continue };
-            match control.stats() {
-                Ok(now) => *stats = now,
-                Err(error) => *answer = Err(error),
-            }
-        }
+        let running = self.answers.extract_if(.., |_, answer| answer.is_ok());
+        let controls = BTreeMap::from_iter(running.filter_map(|(node, answer)| Some((node, answer.ok()?.0))));
+        let nodes = Vec::from_iter(controls.keys().copied());
+        let controls = Mutex::new(controls);
+        let ask = |node: NodeIndex| {
+            let control = controls.lock().expect("the lock is not poisoned").remove(&node);
+            let mut control: Control = control.expect("each node is asked once");
+            control.stats().map(|stats| (control, stats))
+        };
+        self.answers.extend(ask_all(&self.deployment, &nodes, ask));
     }
 
     /// Waits until all responding nodes have received a new message from each other, for at most a few seconds. Nodes
@@ -151,8 +201,10 @@ impl<'a> Survey<'a> {
             self.refresh();
             let running: Vec<NodeIndex> = self.present().filter(|&node| self.runs(node)).collect();
             let pairs = running.iter().flat_map(|&one| running.iter().map(move |&other| (one, other)));
-            let mut all = true;
-            for (one, other) in pairs.filter(|(one, other)| one != other && self.share_shard(*one, *other)) {
+            let (mut all, shards) = (true, shards(self.protocol, &self.deployment.layout()));
+            let linked = pairs
+                .filter(|&(one, other)| one != other && shard_of(one, shards) == shard_of(other, shards));
+            for (one, other) in linked {
                 let name = self.deployment.node_name(other);
                 let mut peers = self.stats(one).into_iter().flat_map(|stats| &stats.peers);
                 if peers.any(|peer| {
@@ -565,7 +617,8 @@ impl<'a> Survey<'a> {
                 deployment.exposes(address).map_or(Ok(()), impossible)?;
                 let has_it =
                     self.present().find(|&other| other != node && self.address(other) == Some(address));
-                let Some(other) = has_it else { return Ok(()) };
+                // With `workers`, the nodes at one address share a thread.
+                let Some(other) = has_it.filter(|_| deployment.workers.is_none()) else { return Ok(()) };
                 return impossible(format!("{address} is the address of {}", deployment.node_name(other)));
             }
             (Change::Remove, _) => {}
@@ -610,6 +663,13 @@ impl<'a> Survey<'a> {
                  help: fix the problems that `status` reports"
             )),
             // Only the protocol knows whether the node is needed, so leave stopping it to the operator.
+            Change::Move(_) if (self.runs(node) || heard) && self.deployment.workers.is_some() => {
+                impossible(format!(
+                    "{name} is still running\n  \
+                     help: check with `status` that the other hosts can work without its host, stop its host's \
+                     process gracefully, and then move the node"
+                ))
+            }
             Change::Move(_) if self.runs(node) || heard => impossible(format!(
                 "{name} is still running\n  \
                  help: check with `status` that the other nodes can work without it, stop it, and then \

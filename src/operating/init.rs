@@ -9,6 +9,7 @@ use anabranch::client::ConnectError;
 use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
+use anabranch::members::ask_all;
 use anyhow::bail;
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -16,8 +17,12 @@ use std::time::Duration;
 /// Runs the subcommand.
 pub fn run(args: &Init, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
-    let named =
-        args.nodes.iter().map(|name| nodes(&deployment, Some(name))).collect::<Result<Vec<_>>>()?.concat();
+    let processes = deployment.processes(protocol);
+    let nodes_of = |name: &String| match processes.iter().find(|process| process.name == *name) {
+        Some(process) => Ok(process.nodes()),
+        None => nodes(&deployment, Some(name)),
+    };
+    let named = args.nodes.iter().map(nodes_of).collect::<Result<Vec<_>>>()?.concat();
     let addresses = deployment.addresses();
     let is_here = |node: &NodeIndex| match &addresses {
         _ if !named.is_empty() => named.contains(node),
@@ -45,6 +50,9 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
     anabranch::found(protocol, &deployment, &new)?;
     match names.is_empty() {
         true => println!("no node of this machine needs `init`"),
+        false if deployment.workers.is_some() => {
+            println!("{} may start with empty state", anabranch::core::count(names.len(), "node"));
+        }
         false => println!("{} may start with empty state", names.join(", ")),
     }
     Ok(Exit::Ok)
@@ -56,11 +64,12 @@ fn evidence_of_earlier_run(
     deployment: &Deployment,
     new: &[String],
 ) -> Option<String> {
-    let query = |peer: NodeIndex| {
+    let peers = if new.is_empty() { Vec::new() } else { deployment.present_nodes() };
+    let ask =
+        |peer: NodeIndex| Control::connect_within(protocol, deployment, peer, Duration::from_secs(1))?.met();
+    ask_all(deployment, &peers, ask).into_iter().find_map(|(peer, met)| {
         let name = deployment.node_name(peer);
-        match Control::connect_within(protocol, deployment, peer, Duration::from_secs(1))
-            .and_then(|mut node| node.met())
-        {
+        match met {
             Ok(met) => met
                 .iter()
                 .find(|node| new.contains(node))
@@ -70,10 +79,5 @@ fn evidence_of_earlier_run(
             }
             Err(_) => None,
         }
-    };
-    let peers = if new.is_empty() { Vec::new() } else { deployment.present_nodes() };
-    std::thread::scope(|scope| {
-        let threads = Vec::from_iter(peers.into_iter().map(|peer| scope.spawn(move || query(peer))));
-        threads.into_iter().find_map(|thread| thread.join().ok()?)
     })
 }

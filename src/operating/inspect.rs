@@ -45,7 +45,7 @@ fn connect(
     node: NodeIndex,
 ) -> std::result::Result<Control, QueryError> {
     Control::connect(protocol, deployment, node).or_else(|error| {
-        let survey = Survey::take(protocol, deployment);
+        let survey = Survey::of_shard(protocol, deployment, node);
         if survey.runs(node) { Control::connect(protocol, survey.deployment(), node) } else { Err(error) }
     })
 }
@@ -76,6 +76,12 @@ fn describe(stats: &NodeStats) -> String {
         stats.cpu_system_us as f64 / 1e6,
         stats.rss_bytes >> 20,
     );
+    if let Some(worker) = stats.worker {
+        let cpu = stats.worker_cpu_us as f64 / 1e6;
+        out += &format!(
+            "  its host's nodes share that process; its worker {worker} has used {cpu:.2} s of CPU\n"
+        );
+    }
     stats.health_problems().iter().for_each(|problem| out += &format!("  ! {}\n", problem.text));
     let counters = serde_json::to_value(&stats.counters).expect("counters are plain data");
     let mut rows = Vec::new();

@@ -112,7 +112,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     }
     let (mut survey, mut late) = (Some(survey), Vec::<NodeIndex>::new());
     for &(one, change, _) in &steps {
-        let survey = survey.take().unwrap_or_else(|| Survey::take(protocol, &deployment));
+        let survey = survey.take().unwrap_or_else(|| Survey::of_shard(protocol, &deployment, one));
         late.retain(|other| !survey.share_shard(one, *other));
         late.extend(survey.change(one, change, TIMEOUT).map_err(|error| failed(one, error, note))?);
         if change == Change::Remove {
@@ -194,9 +194,15 @@ fn admit(
             return set_voting(protocol, deployment, node, true).map(|_| survey);
         };
         if Instant::now() >= until {
+            let start = match deployment.workers {
+                Some(_) => {
+                    "write its address into the deployment file, restart its host's process with that file"
+                }
+                None => "start the node",
+            };
             bail!(
                 "{} has its member slot, but was not made a voting member, because {} is not running{}\n  \
-                 help: start the node, then run this command again. If the slot was used before, run `anabranch \
+                 help: {start}, then run this command again. If the slot was used before, run `anabranch \
                  replace` first. To fix a wrong address, run `member move` and then `replace`",
                 deployment.node_name(node),
                 deployment.node_name(*stopped),
@@ -210,8 +216,10 @@ fn admit(
 /// Describes the state of `node` after `change`, given the survey from before the change.
 fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
     let (done, on_disk) = (survey.is_done(node, change), survey.deployment().storage.is_none());
-    match change {
-        Change::Add(at) | Change::Move(at) if done && survey.runs(node) => format!("is running at {at}"),
+    let text = match change {
+        Change::Add(at) | Change::Move(at) if done && survey.runs(node) => {
+            return format!("is running at {at}");
+        }
         Change::Add(at) if survey.had_node(node) && on_disk => {
             format!(
                 "can join at {at} once it is started; its member slot was used before, so run `anabranch \
@@ -225,6 +233,10 @@ fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
         Change::Move(at) => format!("has moved to {at}: start it there"),
         Change::Remove if done => "has no member slot, and is not a voting member".into(),
         Change::Remove => "has left".into(),
+    };
+    match change != Change::Remove && survey.deployment().workers.is_some() {
+        true => text + "; a host's process runs it only if it was started with that address in its file",
+        false => text,
     }
 }
 

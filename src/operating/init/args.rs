@@ -9,7 +9,7 @@ pub struct Init {
     /// The deployment file
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// The new nodes, such as `acceptor.1`; by default all whose addresses belong to this machine
+    /// The new nodes, such as `acceptor.1`, or with `workers` their hosts; by default all whose addresses belong to this machine
     #[arg(value_name = "NODE")]
     pub nodes: Vec<String>,
 }
