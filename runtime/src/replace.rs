@@ -12,9 +12,11 @@ use crate::wal::{self, LOCK};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::host::GroupPolicy;
 use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
+use anabranch_core::wal::journal::{MARKER, Marker};
 use anabranch_core::wal::{claim, incarnation, is_new};
 use std::fmt;
-use std::fs::{create_dir, remove_dir, rename};
+use std::fs::{self, File, create_dir, remove_dir, rename};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -138,13 +140,14 @@ pub fn replace(
 ) -> Result<Option<PathBuf>, ReplaceError> {
     has_disk(protocol, deployment, position)?;
     let (positions, _) = durable_members(protocol, deployment, position);
-    let is_in_group =
-        fate_of(protocol.role_infos, &deployment.layout(), deployment.layout().index(position)).len() > 1;
+    // A worker also retries its failed nodes.
+    let starts_briefly = deployment.workers.is_some()
+        || fate_of(protocol.role_infos, &deployment.layout(), deployment.layout().index(position)).len() > 1;
     // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &NodePosition| loop {
         match wal::open_disk(&deployment.node_dir(*one)) {
-            Err(error) if error.op == "lock" && is_in_group && Instant::now() < until => {
+            Err(error) if error.op == "lock" && starts_briefly && Instant::now() < until => {
                 std::thread::sleep(BRIEF_START / 50)
             }
             disk => return disk,
@@ -159,6 +162,30 @@ pub fn replace(
         }
     }
     Ok(kept)
+}
+
+/// The directory in `data_dir` that has the journals of the workers.
+pub(crate) const JOURNALS: &str = "journals";
+
+/// The name of the journal that has the last records of a data directory, as it does after a crash of its process.
+pub(crate) fn journal_of(node_dir: &Path) -> Option<String> {
+    Some(Marker::parse(&fs::read(node_dir.join(MARKER)).ok()?)?.journal)
+}
+
+/// Copies the node's journal to where its old files will look for it. The original is deleted once no data directory
+/// names it, and the replacement could then not be cancelled.
+fn keep_journal(data_dir: &Path, node_dir: &Path) -> io::Result<()> {
+    let Some(name) = journal_of(node_dir) else { return Ok(()) };
+    let [from, to] = [data_dir, node_dir].map(|parent| parent.join(JOURNALS).join(&name));
+    let files = fs::read_dir(from)?;
+    fs::create_dir_all(&to)?;
+    for file in files {
+        let file = file?;
+        let copy = to.join(file.file_name());
+        fs::copy(file.path(), &copy)?;
+        File::open(copy)?.sync_all()?;
+    }
+    wal::sync_directories(&to)
 }
 
 /// Empties one node's locked data directory. The directory itself stays, since it may be a mount point or a link to
@@ -186,6 +213,10 @@ fn start_empty(
     };
     if !empty {
         create_dir(&aside).map_err(own)?;
+        // A damaged journal may be the reason for the replacement.
+        if let Err(error) = keep_journal(&deployment.data_dir, &node_dir) {
+            tracing::warn!(%node, "its journal was not kept with its old files: {error}");
+        }
     }
     let mut begin = || -> Result<(), ReplaceError> {
         if !empty {

@@ -47,14 +47,24 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         std::thread::sleep(Duration::from_millis(100));
         survey = Survey::take(protocol, &reached);
     }
+    let shares_process = deployment.workers.is_some();
     // The lock on the data directory detects only a node on this machine.
     if survey.runs(index) {
-        let help = "to discard its state, stop the node and run this command on its machine; if a supervisor \
-            restarts it immediately, move its data directory away";
+        let help = match shares_process {
+            true => {
+                "to discard its state, move its data directory away, which stops only this node, or stop its \
+                host's process; then run this command on that host"
+            }
+            false => {
+                "to discard its state, stop the node and run this command on its machine; if a supervisor \
+                restarts it immediately, move its data directory away"
+            }
+        };
         bail!("{name} is still running\n  help: {help}");
     }
     if let Some(other) = survey.survivor(index) {
-        let help = "stop that node too: both must restart together with empty state";
+        let stop = if shares_process { "stop the process of its host" } else { "stop that node too" };
+        let help = format!("{stop}: both must restart together with empty state");
         bail!("{other} is still running, and shares fate with {name}\n  help: {help}");
     }
     let members =
@@ -98,6 +108,9 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         }
         Format::Text => {
             println!("{name} will start with empty state the next time it is started");
+            if shares_process {
+                println!("if its host's process is running, that happens within 30 s");
+            }
             if !with.is_empty() {
                 println!("so must the nodes that share fate with it: {}", with.join(", "));
             }

@@ -7,6 +7,7 @@ use super::journal::Journal;
 use super::{BEFORE, RescaleError};
 use crate::data_dir::{self, Nodes, RESCALING, SUPERSEDED};
 use crate::deploy::Deployment;
+use crate::replace::{JOURNALS, journal_of};
 use crate::wal::{self, FsDisk, LOCK, write_atomically};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::link::directory::Directory;
@@ -70,11 +71,15 @@ impl Directories<'_> {
         Ok(sync(self.data_dir)?)
     }
 
-    /// Moves or copies the old data directories aside, with the node list and the membership files.
+    /// Moves or copies the old data directories aside, with the node list, the membership files and the workers'
+    /// journals that they need.
     pub(crate) fn retire(&self, journal: &Journal) -> Result<()> {
         fs::create_dir_all(self.before())?;
         write_atomically(&self.before().join("nodes"), Nodes::of(self.data_dir)?.text())?;
         move_membership(self.data_dir, &self.before())?;
+        // Journals move first, and return last: a process deletes those that no directory in `data_dir` names.
+        let needed = journal.old.iter().filter_map(|node| journal_of(&self.data_dir.join(node)));
+        move_journals(needed, self.data_dir, &self.before())?;
         for node in &journal.old {
             if self.stays_in_place(node) {
                 replace_files(&mut self.open(node)?, &mut self.open_retired(node)?)?;
@@ -157,6 +162,8 @@ impl Directories<'_> {
         }
         move_membership(&self.before(), self.data_dir)?;
         self.sync_both()?;
+        let needed = journal.old.iter().filter_map(|node| journal_of(&self.data_dir.join(node)));
+        move_journals(needed, &self.before(), self.data_dir)?;
         Ok(remove(&self.before())?)
     }
 
@@ -196,6 +203,24 @@ fn move_membership(from: &Path, to: &Path) -> io::Result<()> {
         if name.to_string_lossy().ends_with(".directory") {
             fs::rename(from.join(&name), to.join(&name))?;
         }
+    }
+    Ok(())
+}
+
+/// Moves the workers' journals with these names from beside the data directories in `from` to beside those in `to`.
+/// Skips a journal that has already moved.
+fn move_journals(names: impl Iterator<Item = String>, from: &Path, to: &Path) -> Result<()> {
+    let (from, to) = (from.join(JOURNALS), to.join(JOURNALS));
+    for name in names.filter(|name| from.join(name).exists()) {
+        fs::create_dir_all(&to).and_then(|()| wal::sync_directories(&to))?;
+        fs::rename(from.join(&name), to.join(&name)).map_err(|error| {
+            format!(
+                "{} cannot be moved: {error}\n  help: run this command with `--undo`, start the old deployment, stop \
+                 it gracefully, and rescale again",
+                from.join(&name).display()
+            )
+        })?;
+        sync(&to).and_then(|()| sync(&from))?;
     }
     Ok(())
 }

@@ -73,6 +73,18 @@ fn edited(
     match (&parsed, lacking(deployment)) {
         (Ok(new), _) if lacking(new).is_none() => Ok(Some(file)),
         (_, None) => Ok(None),
+        (_, Some((role, n))) if deployment.workers.is_some() && deployment.addresses().is_some() => {
+            let hosts =
+                Vec::from_iter(deployment.processes(protocol).into_iter().map(|process| process.name));
+            let place = if protocol.is_sharded { "every role".into() } else { format!("`[roles.{role}]`") };
+            Err(usage(format!(
+                "{0} has an address for each node, so the nodes must be placed again; no row was moved\n  \
+                 help: set `partitions = {n}` under {place}, run `anabranch place {0} {1}`, and run this command \
+                 again",
+                file.path().display(),
+                hosts.join(" ")
+            )))
+        }
         (_, Some((role, n))) => Err(usage(format!(
             "{} cannot be updated automatically, because addresses or other settings depend on the number of \
              partitions; no row was moved\n  \
