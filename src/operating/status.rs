@@ -1,5 +1,7 @@
 //! `anabranch status`: shows all nodes of a deployment on one screen, and explains each problem.
 
+mod hosts;
+
 use crate::Protocols;
 use crate::args::{Format, Status};
 use crate::deployment::{file_of, has_program, nodes, running};
@@ -12,6 +14,7 @@ use anabranch::core::link::directory::Directory;
 use anabranch::core::node::{NodeIndex, Protocol, shard_of, shards};
 use anabranch::deploy::{Deployment, Running, parse_duration};
 use anabranch::metrics::{DISK, NodeStats, PeerStats, REQUESTS, size, time};
+use hosts::{Cpu, Rounds};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
@@ -27,6 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SILENT: Duration = Duration::from_secs(3);
 /// A node's clock is reported if it differs from this machine's by more than this.
 const SKEW: Duration = Duration::from_secs(60);
+/// With `workers`, the most nodes and the most problems on the screen.
+const MAX_LINES: usize = 24;
+/// With `workers`, the most nodes that are named for one problem.
+const MAX_NAMES: usize = 6;
 
 type Response = Result<NodeStats>;
 
@@ -53,11 +60,17 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
     };
     let ((sender, receiver), moved) =
         (channel(), Arc::new(Mutex::new(deployment.directory().unwrap_or_default())));
-    // Use a thread per node and address, so that a node that hangs does not delay the output for the others.
+    let mut rounds = deployment
+        .workers
+        .is_some()
+        .then(|| Rounds::new(file_of(&args.deployment), protocol, deployment.clone()));
+    // Without workers, use a thread per node and address, so that a node that hangs does not delay the others.
     let begin = |node: NodeIndex, at: Option<SocketAddr>| {
         let (path, sender, moved) = (file_of(&args.deployment), sender.clone(), moved.clone());
-        std::thread::spawn(move || poll(&path, protocol, node, at, &moved, &sender));
-        LastSeen { name: deployment.node_name(node), at, response: None, rate: None }
+        if deployment.workers.is_none() {
+            std::thread::spawn(move || poll(&path, protocol, node, at, &moved, &sender));
+        }
+        LastSeen { name: deployment.node_name(node), host: None, at, response: None, rate: None, cpu: None }
     };
     let mut seen: Vec<LastSeen> =
         nodes(&deployment, None)?.into_iter().map(|node| begin(node, None)).collect();
@@ -66,8 +79,17 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
     let mut out = std::io::stdout();
     loop {
         let until = Instant::now() + if args.watch { POLL_INTERVAL } else { SILENT };
-        while let Ok((node, at, response)) =
-            receiver.recv_timeout(until.saturating_duration_since(Instant::now()))
+        if let Some(rounds) = &mut rounds {
+            // One round finds the nodes that have moved, and two more give their rates.
+            for _ in 0..3 {
+                if rounds.poll(&moved, &mut seen) || args.watch {
+                    break;
+                }
+            }
+        }
+        while rounds.is_none()
+            && let Ok((node, at, response)) =
+                receiver.recv_timeout(until.saturating_duration_since(Instant::now()))
         {
             // Ignore responses from a node's old address, where a process may still be running.
             let node: NodeIndex = node;
@@ -174,11 +196,14 @@ fn poll(
 /// The latest response of a node.
 struct LastSeen {
     name: String,
+    /// The node's host, if the deployment has `workers`.
+    host: Option<String>,
     /// The address that is polled, if the node has joined or moved.
     at: Option<SocketAddr>,
     response: Option<(Instant, Response)>,
     /// Requests per second between the last two responses.
     rate: Option<u64>,
+    cpu: Option<Cpu>,
 }
 
 impl LastSeen {
@@ -188,12 +213,13 @@ impl LastSeen {
 
     fn take(&mut self, response: Response) {
         let now = Instant::now();
-        self.rate = match (&self.response, &response) {
+        (self.rate, self.cpu) = match (&self.response, &response) {
+            (Some((_, Ok(before))), Ok(after)) if self.host.is_some() => hosts::usage(before, after).unzip(),
             (Some((then, Ok(before))), Ok(after)) if before.pid == after.pid => {
                 let requests = after.counters.requests_in.saturating_sub(before.counters.requests_in);
-                Some((requests as f64 / (now - *then).as_secs_f64()).round() as u64)
+                (Some((requests as f64 / (now - *then).as_secs_f64()).round() as u64), None)
             }
-            _ => None,
+            _ => (None, None),
         };
         self.response = Some((now, response));
     }
@@ -202,22 +228,25 @@ impl LastSeen {
         let state = match &self.response {
             Some((at, Ok(stats))) if at.elapsed() < SILENT => State::Up(Box::new(stats.clone())),
             Some((_, Err(error))) => match error.downcast_ref::<QueryError>() {
-                Some(QueryError::Connect(ConnectError::Unreachable { node, reason })) => {
-                    State::Unreachable(format!("no connection to {node}: {reason}"))
-                }
+                Some(QueryError::Connect(ConnectError::Unreachable { node, reason })) => match &self.host {
+                    Some(host) => hosts::unreachable(host, reason),
+                    None => State::Unreachable(format!("no connection to {node}: {reason}")),
+                },
                 _ => State::Down(describe(error)),
             },
             other => State::Silent(other.as_ref().map_or(began, |(at, _)| *at).elapsed()),
         };
-        Row { name: self.name.clone(), state, rate: self.rate }
+        Row { name: self.name.clone(), host: self.host.clone(), state, rate: self.rate, cpu: self.cpu }
     }
 }
 
 /// A node's row in the output.
 struct Row {
     name: String,
+    host: Option<String>,
     state: State,
     rate: Option<u64>,
+    cpu: Option<Cpu>,
 }
 
 enum State {
@@ -226,6 +255,8 @@ enum State {
     Silent(Duration),
     /// There is no connection to the node, which may need a start.
     Unreachable(String),
+    /// The node's worker runs, and gives this reason why the node does not.
+    Stopped(String),
     /// The node cannot be queried for another reason.
     Down(String),
 }
@@ -276,17 +307,20 @@ impl Row {
             State::Up(stats) if stats.hangs() => "HANGS",
             State::Up(_) => "starting",
             State::Silent(_) => "SILENT",
-            State::Unreachable(_) | State::Down(_) => "DOWN",
+            State::Unreachable(_) | State::Stopped(_) | State::Down(_) => "DOWN",
         }
     }
 
     fn json(&self, problems: &Problems) -> String {
         let problems: Vec<&str> =
             problems.iter().filter(|one| one.node == self.name).map(|one| one.text.as_str()).collect();
-        let value = json!({
+        let mut value = json!({
             "node": self.name, "state": self.word().to_lowercase(), "requests_per_s": self.rate,
             "troubles": problems, "stats": self.stats(),
         });
+        if let Some(host) = &self.host {
+            value["host"] = json!(host);
+        }
         format!("{value}\n")
     }
 }
@@ -297,9 +331,15 @@ fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
     let mut problems = Vec::new();
     let hangs =
         |row: &Row| row.stats().is_some_and(|stats| stats.health_problems().iter().any(|t| t.with == DISK));
+    let has_hung_disk = rows.iter().any(hangs);
+    let absent = BTreeSet::from_iter(rows.iter().filter(|row| row.stats().is_none()).map(|row| &*row.name));
+    let mut views = BTreeMap::<&str, Vec<&PeerStats>>::new();
+    for peer in rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers) {
+        views.entry(peer.node.as_str()).or_default().push(peer);
+    }
     for row in rows {
-        let peers = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers);
-        let seen = peers.filter(|peer| peer.node == row.name && (row.stats().is_none() || hangs(row)));
+        let is_out = row.stats().is_none() || hangs(row);
+        let seen = views.get(row.name.as_str()).filter(|_| is_out).into_iter().flatten().copied();
         let awaited = seen
             .max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited))
             .map_or("", PeerStats::outage_consequence);
@@ -308,6 +348,9 @@ fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
         };
         let mut report = |text: String| report_as(text.clone(), text);
         match (&row.state, down.get(&row.name)) {
+            (State::Stopped(why), _) => {
+                report(format!("it is down, and its host's process retries it: {why}"))
+            }
             // The node may have restarted since, or another program may have its port.
             (State::Down(error), Some(how)) => {
                 report(format!("{error}; it has not been ready since it last exited: {how}"));
@@ -317,7 +360,8 @@ fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
             }
             (State::Down(error), None) => report(error.clone()),
             (State::Unreachable(error), None) => {
-                report(format!("{error}; start the node, or check its supervisor's log output"));
+                let what = if row.host.is_some() { "its process" } else { "the node" };
+                report(format!("{error}; start {what}, or check its supervisor's log output"));
             }
             // Another program may have the node's port.
             (State::Silent(_), Some(how)) => {
@@ -328,16 +372,17 @@ fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
             }
             (State::Silent(since), None) => {
                 let since = time(since.as_millis() as u64);
+                let what = if row.host.is_some() { "its host's process" } else { "it" };
                 report(format!(
                     "no response for {since}: its process is suspended or hangs, perhaps on its disk or \
                      `storage`, or it is partitioned from this machine; if other nodes cannot reach it either, \
-                     kill it"
+                     kill {what}"
                 ));
             }
             (State::Up(stats), _) => {
-                let known = |with: &str| rows.iter().any(|row| row.name == with && row.stats().is_none());
+                let known = |with: &str| absent.contains(with);
                 // A node that waits for a hung disk makes other nodes wait too, so report only the disk.
-                let waits = |peer: &&PeerStats| peer.connected && !peer.given_up && rows.iter().any(hangs);
+                let waits = |peer: &&PeerStats| peer.connected && !peer.given_up && has_hung_disk;
                 let follows = |with: &str| stats.peers.iter().filter(waits).any(|peer| peer.node == with);
                 // Only the node that starts the backpressure knows its cause, so omit the nodes that obey it.
                 let asked = |with: &str| with == REQUESTS && !stats.pressed && !stats.full;
@@ -412,8 +457,15 @@ fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
         rows.iter().filter(|row| row.ready()).count(),
         rows.len(),
         rows.iter().filter_map(|row| row.rate).sum::<u64>(),
-        size(up.iter().map(|stats| stats.rss_bytes).sum()),
+        size(hosts::memory(rows)),
     );
+    let has_workers = rows.iter().any(|row| row.host.is_some());
+    let [max_lines, max_names] = if has_workers { [MAX_LINES, MAX_NAMES] } else { [usize::MAX; 2] };
+    let listed = Vec::from_iter(rows.iter().filter(|row| rows.len() <= max_lines || !row.ready()));
+    if has_workers {
+        out += &hosts::host_table(rows);
+        out += if listed.is_empty() { "" } else { "\n" };
+    }
     let mut lines = vec![table::row([
         "node",
         "state",
@@ -422,10 +474,10 @@ fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
         "requests/s",
         "backlog",
         "not fsynced",
-        "memory",
+        if has_workers { "host" } else { "memory" },
     ])];
     lines[0].extend(mixed.then(|| "version".to_string()));
-    for row in rows {
+    for row in listed.iter().take(max_lines) {
         let mut line = vec![row.name.clone(), row.word().to_string()];
         if let Some(stats) = row.stats() {
             // The backlog: bytes that peers keep for this node until it acknowledges them.
@@ -436,26 +488,36 @@ fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
                 row.rate.map_or("?".into(), |rate| rate.to_string()),
                 size(kept.map(|peer| peer.queued_bytes).max().unwrap_or(0)),
                 stats.disk.as_ref().map_or("-".into(), |disk| size(disk.waiting_bytes)),
-                size(stats.rss_bytes),
+                row.host.clone().unwrap_or_else(|| size(stats.rss_bytes)),
             ]);
             line.extend(mixed.then(|| stats.version.clone()));
         }
         lines.push(line);
     }
-    out += &columns(&lines);
+    if !listed.is_empty() {
+        out += &columns(&lines);
+    }
+    if listed.len() > max_lines {
+        out += &format!("  and {} more that are not ready\n", listed.len() - max_lines);
+    }
     if !problems.is_empty() {
         out += "\n";
     }
-    let mut merged: Vec<(String, &Problem)> = Vec::new();
+    let mut merged: Vec<(Vec<&str>, &Problem)> = Vec::new();
     for problem in problems {
         match merged.iter_mut().find(|(_, before)| before.key == problem.key) {
-            Some((nodes, _)) => *nodes += &format!(", {}", problem.node),
-            None => merged.push((problem.node.clone(), problem)),
+            Some((nodes, _)) => nodes.push(&problem.node),
+            None => merged.push((vec![problem.node.as_str()], problem)),
         }
     }
-    for (nodes, Problem { text, .. }) in merged {
-        let each = if nodes.contains(',') && text.starts_with("it") { "each of " } else { "" };
-        out += &format!("{each}{nodes}: {text}\n");
+    for (nodes, Problem { text, .. }) in merged.iter().take(max_lines) {
+        let each = if nodes.len() > 1 && text.starts_with("it") { "each of " } else { "" };
+        let (named, rest) = nodes.split_at(nodes.len().min(max_names));
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        out += &format!("{each}{}{more}: {text}\n", named.join(", "));
+    }
+    if merged.len() > max_lines {
+        out += &format!("and {} more; `--format json` lists all problems\n", merged.len() - max_lines);
     }
     out
 }
@@ -484,13 +546,30 @@ mod tests {
             disk: Some(DiskStats::default()),
             ..NodeStats::default()
         };
-        Row { name: name.into(), state: State::Up(Box::new(stats)), rate: Some(70) }
+        Row { name: name.into(), state: State::Up(Box::new(stats)), rate: Some(70), host: None, cpu: None }
+    }
+
+    fn down(name: &str, state: State) -> Row {
+        Row { state, rate: None, ..up(name, &[]) }
+    }
+
+    #[test]
+    fn thousands_of_nodes_on_workers_fit_on_a_screen() {
+        let row = |n: usize| Row { host: Some(format!("db{}", n % 2)), ..up(&format!("a.{n}"), &[]) };
+        let mut rows = Vec::from_iter((0..2048).map(row));
+        let text = screen("p", &rows, &problems(&rows, &BTreeMap::new()));
+        assert!(text.contains("requests/s, 10 MiB,") && text.lines().count() == 5, "{text}");
+        for row in rows.iter_mut().step_by(2) {
+            row.state = State::Unreachable("no connection to db0".into());
+        }
+        let text = screen("p", &rows, &problems(&rows, &BTreeMap::new()));
+        assert!(text.contains("a.10 and 1018 more: no connection to db0; start its process"), "{text}");
+        assert!(text.contains(" 0 of 1024") && text.lines().count() < 40, "{text}");
     }
 
     #[test]
     fn a_removed_node_is_not_reported_as_down() {
-        let gone =
-            Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None };
+        let gone = down("b.1", State::Unreachable("no connection to b.1".into()));
         let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(problems(&rows, &BTreeMap::new()).is_empty());
@@ -505,7 +584,7 @@ mod tests {
         if let State::Up(stats) = &mut one.state {
             (stats.clock_ms, stats.peers[0].awaited) = (1000, true);
         }
-        let silent = Row { name: "b.0".into(), state: State::Silent(SILENT), rate: None };
+        let silent = down("b.0", State::Silent(SILENT));
         let [Problem { text: clock, .. }, Problem { text: waits, .. }] =
             &problems(&[one, silent], &BTreeMap::new())[..]
         else {
@@ -548,7 +627,7 @@ mod tests {
         let rows = [
             up("a.0", &[("b.0", true, 3000), ("b.1", false, 0)]),
             up("b.0", &[("a.0", true, 0), ("b.1", false, 0)]),
-            Row { name: "b.1".into(), state: State::Unreachable("no connection to b.1".into()), rate: None },
+            down("b.1", State::Unreachable("no connection to b.1".into())),
         ];
         let down = BTreeMap::from([("b.1".to_string(), "no space is left".to_string())]);
         let text = screen("p", &rows, &problems(&rows, &down));
