@@ -303,6 +303,20 @@ fn a_removed_node_does_not_restart_when_the_data_directory_is_lost() {
 }
 
 #[test]
+fn a_directory_opens_with_and_without_workers() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let starts: [(&[&str], usize); 3] = [(&[], 9), (&["--workers", "2"], 1), (&[], 9)];
+    for (n, (options, processes)) in (1..).zip(starts) {
+        let (mut running, port, nodes) = start_with(dir.path(), options);
+        let pids = std::collections::BTreeSet::from_iter(nodes.iter().map(|(_, pid)| pid));
+        assert_eq!(pids.len(), processes, "{nodes:?}");
+        ask(&mut connect(port), "INCR n\r\n", &format!(":{n}\r\n"));
+        kill("-TERM", &running.0.id().to_string());
+        assert!(running.0.wait().expect("it exits").success());
+    }
+}
+
+#[test]
 fn nodes_join_and_leave_while_it_serves() {
     join_and_leave(&[], 9);
 }

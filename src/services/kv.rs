@@ -10,7 +10,7 @@ use crate::exit::{Exit, OrUsage, Result, describe, usage};
 use crate::operating::deploy::{supervise, until_stopped};
 use crate::operating::node;
 use anabranch::core::node::Protocol;
-use anabranch::deploy::{Deployment, Durability};
+use anabranch::deploy::{Deployment, Durability, Workers};
 use anabranch::embed::LocalCluster;
 use anabranch::logging::{self, Stream};
 use anabranch::wal::sync_directories;
@@ -195,7 +195,11 @@ fn deployments(args: &Kv) -> Vec<Deployment> {
                 args.dir.as_ref().map(|dir| dir.join(shard.to_string())),
             ),
         };
-        anabranch_kv::deployment(protocol, &name, args.nodes, args.spare, dir.as_deref())
+        let group = anabranch_kv::deployment(protocol, &name, args.nodes, args.spare, dir.as_deref());
+        // In memory, all shards run in this process, and share its cores.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from) as u32;
+        let share = Some(cores.div_ceil(args.shards)).filter(|n| args.memory && group.layout().nodes() > *n);
+        Deployment { workers: args.workers.or(share).map(Workers::new), ..group }
     };
     (0..args.shards).map(group).collect()
 }

@@ -118,7 +118,12 @@ impl Service {
     ) -> Result<Service, StartError> {
         let versions = Arc::new(Versions::new(Arc::new(Retrying::new(storage)), cache));
         let protocol: Arc<dyn Protocol> = Arc::new(protocol(&versions));
-        let deployment = change(Deployment::local(protocol.as_ref(), &[shims, 1]));
+        let mut deployment = change(Deployment::local(protocol.as_ref(), &[shims, 1]));
+        let cores = std::thread::available_parallelism().map_or(1, usize::from) as u32;
+        let has_free_ports = deployment.roles.iter().all(|role| role.addresses.is_empty());
+        if deployment.workers.is_none() && has_free_ports && deployment.layout().nodes() > cores {
+            deployment = deployment.with_workers(cores);
+        }
         Ok(Service { cluster: LocalCluster::start(protocol, deployment)?, versions })
     }
 

@@ -40,6 +40,9 @@ pub struct Kv {
     /// Number of shards; each is a group of nodes that owns a part of the hash slots
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub shards: u32,
+    /// Run each shard's nodes in one process with this many threads, instead of a process for each node
+    #[arg(long, value_name = "N", conflicts_with = "deployment", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub workers: Option<u32>,
     /// Require clients to authenticate with the password in this file
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,

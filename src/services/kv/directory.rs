@@ -9,6 +9,7 @@ use anabranch::deploy::{Deployment, DeploymentFile, Installation};
 use anabranch::wal::sync_directories;
 use anyhow::{Context, anyhow, bail};
 use clap::{Args, FromArgMatches};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -22,7 +23,8 @@ use std::time::{Duration, Instant};
 /// clients. The supervisor holds the lock, because nodes exit and restart. Fewer than half of the ports may belong to
 /// other programs.
 pub(super) fn lock_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
-    let tried = Vec::from_iter(group.addresses().into_iter().flatten().map(UdpSocket::bind));
+    let addresses = BTreeSet::from_iter(group.addresses().into_iter().flatten());
+    let tried = Vec::from_iter(addresses.into_iter().map(UdpSocket::bind));
     let taken = tried.iter().filter(|one| one.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse));
     match 2 * taken.count() < tried.len() {
         true => Ok(tried.into_iter().flatten().collect()),
@@ -67,6 +69,7 @@ pub(super) fn check_not_running(protocol: &dyn Protocol, group: &Deployment) -> 
 pub(super) const DEPLOYMENT: &str = "kv.toml";
 
 /// Writes the deployment file of `group`. Nodes keep the addresses in the existing file, and new nodes get free ports.
+/// With another number of workers, all get new ports.
 pub(super) fn write_deployment_file(
     protocol: &'static dyn Protocol,
     group: &mut Deployment,
@@ -96,13 +99,24 @@ pub(super) fn write_deployment_file(
                 );
             }
             known.params.into_iter().for_each(|(name, value)| _ = group.params.entry(name).or_insert(value));
-            known.roles
+            if known.workers == group.workers { known.roles } else { Vec::new() }
         }
         false => Vec::new(),
     };
+    if group.workers.is_some() && known.is_empty() {
+        let mut addresses = BTreeMap::new();
+        for worker in group.processes(protocol).into_iter().flat_map(|process| process.workers) {
+            let listener = free_port().with_context(shown)?;
+            let address = listener.local_addr().with_context(shown)?;
+            addresses.extend(worker.into_iter().map(|node| (node, address)));
+            chosen.push(listener);
+        }
+        group.set_addresses(&Vec::from_iter(addresses.into_values()));
+    }
     for role in &mut group.roles {
-        let old = known.iter().find(|old| old.name == role.name).map_or(&[][..], |old| &old.addresses);
-        role.addresses = old.to_vec();
+        if let Some(old) = known.iter().find(|old| old.name == role.name) {
+            role.addresses.clone_from(&old.addresses);
+        }
         while role.addresses.len() < role.instances as usize {
             let listener = free_port().with_context(shown)?;
             let address = listener.local_addr().with_context(shown)?;
@@ -125,6 +139,9 @@ pub(super) fn write_deployment_file(
     new.set(&["name"], &group.name);
     new.set(&["durability"], "group-commit");
     new.set(&["data_dir"], ".");
+    if let Some(workers) = &group.workers {
+        new.set(&["workers"], i64::from(workers.per_host));
+    }
     // An existing store keeps the names under which it may be installed.
     let installation = match file.is_file() {
         true => crate::deployment::installation(&file)?.name,

@@ -11,14 +11,15 @@ use anabranch::deploy::Deployment;
 use anabranch::launch::Supervised;
 use std::time::Duration;
 
-/// The nodes that this process supervises. Each is supervised separately, because members can join and leave.
+/// The nodes that this process supervises. Each is supervised separately, because members can join and leave. With
+/// `--workers`, a shard has one process, which also runs the nodes of empty member slots.
 pub(super) struct Members<'a> {
     args: &'a Kv,
     pub groups: Vec<Deployment>,
     /// For each shard, all membership information read from its data directory so far. Kept in memory so that a removed
     /// node does not restart and create a new data directory if the old one disappears.
     known: Vec<Option<Directory>>,
-    /// For each supervised entry, in order: its shard, and the first of the nodes that share fate.
+    /// For each supervised entry, in order: its shard, and the first of the nodes that share fate or a process.
     supervised: Vec<(usize, NodeIndex)>,
 }
 
@@ -41,11 +42,15 @@ impl<'a> Members<'a> {
             let has_moved =
                 |node: &NodeIndex| known.address(node.0).is_some_and(|at| at != before[node.0 as usize]);
             for node in (0..layout.nodes()).map(NodeIndex) {
-                let together = fate_of(infos, &layout, node);
+                let (mut together, is_absent) = match group.workers {
+                    Some(_) => (Vec::from_iter((0..layout.nodes()).map(NodeIndex)), false),
+                    None => (fate_of(infos, &layout, node), known.is_absent(node.0)),
+                };
                 let place = self.supervised.iter().position(|supervised| *supervised == (number, node));
-                match (place, known.is_absent(node.0)) {
+                match (place, is_absent) {
                     _ if together[0] != node => {}
                     (None, false) => {
+                        together.retain(|one| group.workers.is_none() || !known.is_absent(one.0));
                         let file = group.data_dir.join(DEPLOYMENT);
                         let mut report = Report::new(self.args.format, &file, group, &together).for_subset();
                         let mut program = this_program("kv", self.args.log)?;
