@@ -25,6 +25,7 @@ mod ssh;
 mod targets;
 mod verify;
 mod workdir;
+mod workers;
 
 // `counterexamples/leaky.rs` was exported from a crate that has the protocol at its root.
 use exported::leaky;
