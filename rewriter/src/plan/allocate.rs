@@ -55,6 +55,14 @@ pub(super) struct Carrying {
 }
 
 impl Demand {
+    /// The nanoseconds per operation of each node of an instance, given those of the busiest.
+    pub fn each_node(&self, partitions: u32, busiest: f64) -> impl Iterator<Item = f64> + use<> {
+        let hottest_key = self.sharding.map_or(0.0, |sharding| sharding.commonest * self.ns);
+        let others =
+            std::iter::repeat_n((busiest - hottest_key).max(0.0), partitions.saturating_sub(1) as usize);
+        std::iter::once(busiest).chain(others).chain(self.steps_ns(partitions))
+    }
+
     fn steps_ns(&self, partitions: u32) -> Option<f64> {
         self.sharding.filter(|sharding| sharding.is_built || partitions > 1)?.steps_ns
     }
@@ -89,12 +97,15 @@ pub(super) fn nodes(demands: &[Demand], partitions: &[u32]) -> u32 {
 
 /// Partitions per instance of each role. `None` if one node for each instance already exceeds the budget.
 pub(super) fn allocate(demands: &[Demand], budget: u32) -> Option<Vec<u32>> {
-    let mut partitions = vec![1; demands.len()];
-    if nodes(demands, &partitions) > budget {
-        return None;
-    }
-    loop {
-        let before = costs(demands, &partitions);
+    growth(demands, budget).last()
+}
+
+/// Ever larger allocations within the budget. Each relieves one of the busiest roles of the one before it.
+pub(super) fn growth(demands: &[Demand], budget: u32) -> impl Iterator<Item = Vec<u32>> {
+    let smallest = vec![1; demands.len()];
+    let smallest = (nodes(demands, &smallest) <= budget).then_some(smallest);
+    std::iter::successors(smallest, move |partitions: &Vec<u32>| {
+        let before = costs(demands, partitions);
         let mut order: Vec<usize> = (0..demands.len()).collect();
         order.sort_by(|a, b| before[*b].total_cmp(&before[*a]));
         let highest = order.first().map_or(0.0, |role| before[*role]);
@@ -111,11 +122,8 @@ pub(super) fn allocate(demands: &[Demand], budget: u32) -> Option<Vec<u32>> {
                 nodes(demands, more) <= budget && costs(demands, more)[role] < WORTHWHILE * before[role]
             })
         });
-        match options.next() {
-            Some(more) => partitions = more,
-            None => return Some(partitions),
-        }
-    }
+        options.next()
+    })
 }
 
 #[cfg(test)]

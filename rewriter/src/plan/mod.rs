@@ -1,7 +1,7 @@
 //! Plans, which are ordered lists of rewrites with their arguments, and their results.
 //!
 //! [`file`](mod@file) reads `plan.toml`, [`apply`] applies a plan step by step, and [`emit`](mod@emit) writes the
-//! result as Rust and as a deployment. [`search`] finds a plan for a [`profile`] and a budget of nodes;
+//! result as Rust and as a deployment. [`search`] finds a plan for a [`profile`] and a budget of nodes or hosts;
 //! [`auto`](mod@auto) does so from the rules alone.
 
 mod allocate;
@@ -13,6 +13,7 @@ pub mod diff;
 pub mod emit;
 pub mod file;
 mod footprint;
+mod hosts;
 mod local;
 mod moves;
 mod origin;

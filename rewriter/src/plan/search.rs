@@ -6,13 +6,19 @@
 //! because responses would wait for a further round trip.
 //!
 //! Sharding the whole protocol is a separate candidate, since it excludes all other steps.
+//!
+//! With [`Sizes::hosts`], the busiest worker limits the throughput instead of the busiest node, and the budget is used only
+//! as far as that worker's load clearly falls.
 
 mod shards;
+
+pub use super::hosts::Hosts;
 
 use super::allocate::{self, Demand, Sharding};
 use super::auto::PARTITIONS;
 use super::cost::{Model, family, roles};
 use super::footprint::Footprint;
+use super::hosts::{self, Family};
 use super::moves::{Key, Moves, State};
 use super::origin::{apply_tagged, origin, tagged};
 use super::profile::Profile;
@@ -34,6 +40,11 @@ const CARRYING_PARTITIONS: u32 = 8;
 const SPLIT_PENALTY: f64 = 1.06;
 /// The least predicted gain for which a plan is proposed.
 pub const LEAST_GAIN: f64 = 1.1;
+/// The same on shared hosts. Smaller gains come from evening out workers that are all busy, and the smaller batches of
+/// the partitions cost more than that.
+const LEAST_GAIN_ON_HOSTS: f64 = 1.25;
+/// On shared hosts, partitioning adds at most this many nodes for each worker.
+const NODES_PER_WORKER: u32 = 2;
 
 /// A kind of assumption that only the user can make.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -122,19 +133,21 @@ pub struct Limits {
     pub refuted_assumptions: Vec<Assumption>,
 }
 
-/// The numbers of nodes of the original's deployment.
+/// The numbers of nodes of the original's deployment, and the machines for them.
 #[derive(Clone, Debug, Default)]
 pub struct Sizes {
     /// By role, excluding parts.
     pub instances: BTreeMap<String, u32>,
     /// By role that is already partitioned; 1 if absent.
     pub partitions: BTreeMap<String, u32>,
+    /// The hosts that the original and every plan run on. Without them, each node has a machine.
+    pub hosts: Option<Hosts>,
 }
 
 /// The cost model's prediction for a deployment.
 #[derive(Clone, Debug)]
 pub struct Prediction {
-    /// The throughput relative to the original's, with a machine for each node.
+    /// The throughput relative to the original's, on the same hosts or with a machine for each node.
     pub gain: f64,
     /// All nodes, sequencers included.
     pub nodes: u32,
@@ -240,6 +253,11 @@ impl<'a> Search<'a> {
         }
     }
 
+    /// The plan that changes nothing.
+    pub fn unchanged_plan(&self) -> Found {
+        self.unchanged_found(BTreeSet::new())
+    }
+
     /// The best plan within the limits.
     pub fn best(&self, limits: &Limits) -> Found {
         self.or_sharded(self.best_by_role(limits), limits)
@@ -248,7 +266,7 @@ impl<'a> Search<'a> {
     /// The best plan that splits and partitions single roles.
     fn best_by_role(&self, limits: &Limits) -> Found {
         if self.subject.original.is_sharded() {
-            return self.unchanged_found(BTreeSet::new());
+            return self.unchanged_plan();
         }
         let mut withheld = BTreeSet::new();
         let mut all = Vec::from_iter(self.complete(self.start.clone(), limits, &mut withheld).map(Rc::new));
@@ -280,8 +298,8 @@ impl<'a> Search<'a> {
                 break;
             }
         }
-        all.sort_by(|a, b| a.score().total_cmp(&b.score()));
-        let gaining = all.iter().filter(|candidate| self.prediction(candidate).gain >= LEAST_GAIN);
+        all.sort_by(|a, b| self.score(a).total_cmp(&self.score(b)));
+        let gaining = all.iter().filter(|candidate| self.prediction(candidate).gain >= self.least_gain());
         // Keys were checked for each role separately. Only applying the whole plan shows whether they are compatible.
         let mut accepted = gaining.filter_map(|candidate| {
             let plan = self.plan(candidate);
@@ -296,6 +314,39 @@ impl<'a> Search<'a> {
             Some((plan, prediction, assumptions)) => Found { plan, prediction, assumptions, withheld },
             None => self.unchanged_found(withheld),
         }
+    }
+
+    fn least_gain(&self) -> f64 {
+        self.subject.sizes.hosts.map_or(LEAST_GAIN, |_| LEAST_GAIN_ON_HOSTS)
+    }
+
+    /// The nanoseconds per operation of the busiest worker, or without hosts of the busiest node. The candidate's nodes
+    /// exist once for each shard, with that shard's share of their work.
+    fn cost(&self, candidate: &Candidate, shares: &[f64]) -> f64 {
+        let Some(hosts) = self.subject.sizes.hosts else {
+            return candidate.highest() * shares.iter().copied().fold(0.0, f64::max);
+        };
+        let (Candidate { demands, partitions, costs, .. }, p) = (candidate, &candidate.state.p);
+        let of_shard = |share: &f64| {
+            let mut families = vec![Family::default(); p.roles.len()];
+            for role in roles(p) {
+                let (family, i) = (&mut families[p.family(role).index()], role.index());
+                family.instances = demands[i].instances;
+                family.nodes.extend(demands[i].each_node(partitions[i], costs[i]).map(|ns| ns * share));
+            }
+            families
+        };
+        let is_durable = p.relations.iter().any(|r| r.durable) || p.machines.iter().any(|m| m.durable);
+        let has_wal = is_durable && self.subject.profile.durable;
+        hosts.busiest_worker(shares.iter().flat_map(of_shard).collect(), has_wal)
+    }
+
+    /// Lower is better.
+    fn score(&self, candidate: &Candidate) -> f64 {
+        let splits = candidate.state.p.roles.iter().filter(|role| role.part_of.is_some()).count();
+        let cost = self.cost(candidate, &[1.0]) * SPLIT_PENALTY.powi(splits as i32);
+        let nodes = allocate::nodes(&candidate.demands, &candidate.partitions);
+        self.subject.sizes.hosts.map_or(cost, |_| hosts::score(cost, nodes))
     }
 
     fn unchanged_found(&self, withheld: BTreeSet<BTreeSet<Grant>>) -> Found {
@@ -353,9 +404,20 @@ impl<'a> Search<'a> {
         };
         let mut keys: Vec<Option<Key>> = roles(&state.p).map(key).collect();
         let demands = self.demands(&state, &keys);
-        let partitions = match limits.nodes {
-            Some(budget) => allocate::allocate(&demands, budget)?,
-            None => {
+        let partitions = match (self.subject.sizes.hosts, limits.nodes) {
+            (Some(hosts), budget) => {
+                let fewest = allocate::nodes(&demands, &vec![1; demands.len()]);
+                let useful = fewest.saturating_add(hosts.workers().saturating_mul(NODES_PER_WORKER));
+                let scored =
+                    allocate::growth(&demands, useful.min(budget.unwrap_or(useful))).map(|partitions| {
+                        let candidate =
+                            Candidate::new(state.clone(), keys.clone(), demands.clone(), partitions);
+                        (self.score(&candidate), candidate.partitions)
+                    });
+                scored.min_by(|a, b| a.0.total_cmp(&b.0))?.1
+            }
+            (None, Some(budget)) => allocate::allocate(&demands, budget)?,
+            (None, None) => {
                 let usual =
                     |sharding: Sharding| sharding.carrying.map_or(PARTITIONS, |_| CARRYING_PARTITIONS);
                 let all = Vec::from_iter(demands.iter().map(|demand| demand.sharding.map_or(1, usual)));
@@ -412,7 +474,7 @@ impl<'a> Search<'a> {
                 .map(|n| RuleId(n as u32)),
         };
         Prediction {
-            gain: self.unchanged().highest().max(1e-9) / candidate.highest().max(1e-9),
+            gain: self.cost(&self.unchanged(), &[1.0]).max(1e-9) / self.cost(candidate, &[1.0]).max(1e-9),
             nodes: allocate::nodes(demands, partitions),
             roles: roles(&state.p).map(role).collect(),
             bottleneck: costs.iter().position(|ns| *ns >= candidate.highest()).unwrap_or(0),
@@ -478,12 +540,6 @@ impl Candidate {
 
     fn highest(&self) -> f64 {
         self.costs.iter().copied().fold(0.0, f64::max)
-    }
-
-    /// Lower is better.
-    fn score(&self) -> f64 {
-        let splits = self.state.p.roles.iter().filter(|role| role.part_of.is_some()).count();
-        self.highest() * SPLIT_PENALTY.powi(splits as i32)
     }
 
     /// Like [`Candidate::highest`], but it also falls when only one of two equal bottlenecks is relieved.

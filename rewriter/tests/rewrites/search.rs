@@ -5,7 +5,7 @@ use crate::rewrites::{parse, shipped};
 use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::explain;
 use anabranch_rewriter::plan::profile::{Profile, Values};
-use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search, Sizes, Subject};
+use anabranch_rewriter::plan::search::{Found, Grant, Hosts, Limits, Search, Sizes, Subject};
 use anabranch_rewriter::plan::{Rewrite, auto};
 
 pub(crate) fn search(p: &Protocol, limits: &Limits, measured: impl Fn(&mut Profile)) -> Found {
@@ -46,6 +46,54 @@ fn the_budget_counts_the_parts_of_every_instance() {
     }
     assert!(gains.is_sorted() && gains[0] > 1.0, "{gains:?}");
     assert_eq!(search(&two_pc, &within(4), |_| {}).plan.steps, []);
+}
+
+/// The best plan for hosts, with a WAL, if the nodes of these roles have these numbers of instances and nanoseconds.
+fn on_hosts(p: &Protocol, [count, cores]: [u32; 2], roles: &[(&str, u32, f64)], grants: &[Grant]) -> Found {
+    let instances = roles.iter().map(|(role, n, _)| (role.to_string(), *n)).collect();
+    let mut profile = Profile::estimate(p, &instances);
+    // Only the first instance works, as a leader does.
+    profile.cpu_ns = roles.iter().map(|(role, _, ns)| (role.to_string(), vec![*ns, 0.0, 0.0])).collect();
+    profile.durable = true;
+    let sizes = Sizes { instances, hosts: Some(Hosts { count, cores }), ..Sizes::default() };
+    let limits = Limits { grants: grants.iter().copied().collect(), ..Limits::default() };
+    Search::new(&Subject::new(p, profile, sizes)).best(&limits)
+}
+
+#[test]
+fn two_cores_get_two_partitions_only_if_one_would_be_idle() {
+    let store = parse(
+        "protocol p; role s; request put(k: u64) -> (known: bool) at s;
+         at s { durable table t(k: u64 => yes: bool); t(k, true) <+ put(_, k); reply put(r, t[k].is_some()) <~ put(r, k); }",
+    );
+    let costly = on_hosts(&store, [1, 2], &[("s", 1, 20_000.0)], &[]);
+    assert!(costly.prediction.nodes == 2 && costly.prediction.gain > 1.8, "{costly:?}");
+    for coordinator in [1000.0, 1500.0, 2000.0, 3000.0] {
+        let roles = [("coordinator", 1, coordinator), ("participant", 3, 1000.0)];
+        let cheap = on_hosts(&shipped("two_pc"), [1, 2], &roles, &[]);
+        assert!(cheap.plan.steps.is_empty() && cheap.prediction.nodes == 4, "{cheap:?}");
+    }
+}
+
+#[test]
+fn shards_fill_the_cores_of_the_hosts() {
+    let replicated = parse(
+        "protocol p; role leader; role follower;
+         request put(k: u64) -> (n: u64) at leader; message copy(n: u64) to follower;
+         at leader {
+             durable var last(n: u64) = 0;
+             on put(r, _), last(n) { last(n + 1) <+; reply put(r, n) <~; copy(n) @ f <~ follower(f); }
+         }
+         at follower { durable var newest(n: u64) = 0; newest(n) <+ copy(n); }",
+    );
+    let roles = [("leader", 2, 4000.0), ("follower", 3, 3000.0)];
+    let grants = [Grant::Commute, Grant::Clocks, Grant::Crashes];
+    // A shard needs 4.25 cores if both leaders count, and the journals leave 39 of 48.
+    let Found { plan, prediction, .. } = on_hosts(&replicated, [3, 16], &roles, &grants);
+    assert!(matches!(plan.steps[0].rewrite, Rewrite::Shard(_)), "{plan:?}");
+    assert_eq!(plan.roles["leader"].partitions, Some(9), "{prediction:?}");
+    assert!((8.5..9.1).contains(&prediction.gain), "{prediction:?}");
+    assert_eq!(on_hosts(&replicated, [1, 2], &roles, &grants).plan.steps, []);
 }
 
 #[test]

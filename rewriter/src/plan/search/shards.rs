@@ -4,6 +4,7 @@
 
 use super::{Candidate, Found, LEAST_GAIN, Limits, Prediction, Search};
 use crate::plan::auto::PARTITIONS;
+use crate::plan::hosts;
 use crate::plan::moves::SKEWED;
 use crate::plan::{Plan, Rewrite, Step, emit};
 use crate::shard::{self, Shard};
@@ -16,7 +17,7 @@ impl Search<'_> {
     /// Replaces a result by a sharded protocol, if that is permitted and clearly better.
     pub(super) fn or_sharded(&self, mut found: Found, limits: &Limits) -> Found {
         let original = &self.subject.original;
-        let shards = limits.nodes.map_or(PARTITIONS, |budget| budget / self.one_shard().nodes.max(1));
+        let fitting = limits.nodes.map(|budget| budget / self.one_shard().nodes.max(1));
         // A protocol that is sharded already needs no step.
         let mut options = Vec::from_iter(original.is_sharded().then(|| (None, Vec::new(), original.clone())));
         for step in shard::candidates(original).into_iter().map(Shard::by) {
@@ -26,8 +27,9 @@ impl Search<'_> {
         options.retain(|(.., sharded)| self.hottest(sharded) < SKEWED);
         options.sort_by(|a, b| self.hottest(&a.2).max(SPREADS).total_cmp(&self.hottest(&b.2).max(SPREADS)));
         for (step, assumptions, sharded) in options {
+            let shards = self.best_shards(&sharded, fitting);
             let prediction = self.with_shards(&sharded, shards.max(1));
-            if prediction.gain >= LEAST_GAIN * found.prediction.gain
+            if prediction.gain >= self.least_gain().max(LEAST_GAIN * found.prediction.gain)
                 && step.iter().all(|step| limits.permit(step, &assumptions, &mut found.withheld))
             {
                 let mut plan = self.plan(&self.unchanged());
@@ -40,6 +42,23 @@ impl Search<'_> {
             }
         }
         found
+    }
+
+    /// The number of shards to plan, if the budget has room for `fitting`.
+    fn best_shards(&self, sharded: &Protocol, fitting: Option<u32>) -> u32 {
+        let Some(hosts) = self.subject.sizes.hosts else { return fitting.unwrap_or(PARTITIONS) };
+        let (hottest, deployed) = (self.hottest(sharded), self.deployed_shards().max(1));
+        // Shards can be multiplied, but not merged.
+        let counts = (deployed..=hosts.workers().min(fitting.unwrap_or(u32::MAX))).step_by(deployed as usize);
+        let scored = counts.map(|shards| (hosts::score(self.shards_cost(hottest, shards), shards), shards));
+        scored.min_by(|a, b| a.0.total_cmp(&b.0)).map_or(deployed, |(_, shards)| shards)
+    }
+
+    /// Like [`Search::cost`], if the most frequent key has the share `hottest` of the requests.
+    fn shards_cost(&self, hottest: f64, shards: u32) -> f64 {
+        let even = (1.0 - hottest) / f64::from(shards);
+        let shares = (0..shards).map(|shard| if shard == 0 { hottest + even } else { even });
+        self.cost(&self.single_shard(), &Vec::from_iter(shares))
     }
 
     /// [`Search::predict`] for a plan whose result is `sharded`.
@@ -72,19 +91,23 @@ impl Search<'_> {
     /// The prediction for a number of shards.
     pub(super) fn with_shards(&self, sharded: &Protocol, shards: u32) -> Prediction {
         let hottest = self.hottest(sharded);
-        let share = |shards: u32| hottest + (1.0 - hottest) / f64::from(shards);
+        let share = hottest + (1.0 - hottest) / f64::from(shards);
         let mut prediction = self.one_shard();
         for role in &mut prediction.roles {
-            (role.ns, role.partitions) = (role.ns * share(shards), Some(shards));
+            (role.ns, role.partitions) = (role.ns * share, Some(shards));
         }
-        let (gain, nodes) =
-            (share(self.deployed_shards()) / share(shards), prediction.nodes.saturating_mul(shards));
-        Prediction { gain, nodes, ..prediction }
+        let [before, after] =
+            [self.deployed_shards(), shards].map(|n| self.shards_cost(hottest, n).max(1e-9));
+        Prediction { gain: before / after, nodes: prediction.nodes.saturating_mul(shards), ..prediction }
     }
 
     fn one_shard(&self) -> Prediction {
+        self.prediction(&self.single_shard())
+    }
+
+    fn single_shard(&self) -> Candidate {
         let Candidate { state, keys, demands, partitions, .. } = self.unchanged();
-        self.prediction(&Candidate::new(state, keys, demands, vec![1; partitions.len()]))
+        Candidate::new(state, keys, demands, vec![1; partitions.len()])
     }
 
     /// The share of the requests that have the most frequent key.
