@@ -69,8 +69,9 @@ fn batch(node: &NodeFigures) -> f64 {
     if ticks > 0.0 { (of("messages_in") + of("requests_in")) / ticks } else { 0.0 }
 }
 
+/// A node's role, or a worker's host.
 fn role(node: &NodeFigures) -> &str {
-    node.name.split('.').next().unwrap_or(&node.name)
+    node.name.rsplit_once(':').or_else(|| node.name.split_once('.')).map_or(&*node.name, |(group, _)| group)
 }
 
 impl Side {

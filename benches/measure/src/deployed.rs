@@ -10,8 +10,10 @@ use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions};
 use anabranch::members::Survey;
-use std::collections::BTreeMap;
+use anabranch::metrics::NodeStats;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, Result};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +37,8 @@ pub struct Deployed {
     deployment: Deployment,
     pub(crate) workload: Workload,
     nodes: Vec<(NodeProcess, Control)>,
+    /// The threads that run nodes, each with the indices of its nodes in `nodes`.
+    workers: Vec<(NodeProcess, Vec<usize>)>,
     /// The load generator's client. It outlasts a run, because its clock must stay with those of slowed nodes.
     pub(crate) client: Option<LoadClient>,
     /// Stops the nodes when dropped.
@@ -54,15 +58,24 @@ impl Deployed {
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
         workload: Workload,
-        nodes: Vec<(NodeProcess, Control)>,
+        nodes: Vec<(NodeStats, Control)>,
         cluster: Option<Cluster>,
     ) -> Deployed {
+        let mut workers = BTreeMap::<_, (NodeProcess, Vec<usize>)>::new();
+        for (i, (stats, _)) in nodes.iter().enumerate() {
+            let name = stats.worker.map_or_else(|| stats.node.clone(), |address| address.to_string());
+            let worker = (NodeProcess { name, pid: stats.pid }, Vec::new());
+            workers.entry(stats.worker.ok_or(i)).or_insert(worker).1.push(i);
+        }
+        let node =
+            |(stats, control): (NodeStats, _)| (NodeProcess { name: stats.node, pid: stats.pid }, control);
         Deployed {
             name: name.to_owned(),
             protocol,
             deployment,
             workload,
-            nodes,
+            nodes: nodes.into_iter().map(node).collect(),
+            workers: workers.into_values().collect(),
             client: None,
             is_remote: cluster.is_none(),
             cluster,
@@ -92,13 +105,13 @@ impl Deployed {
             if !absent.contains(&node) {
                 let (stats, control) = answer.map_err(Error::other)?;
                 stats.serves().map_err(|why| Error::other(format!("{node} is not ready: {why}")))?;
-                nodes.push((NodeProcess { name: node, pid: stats.pid }, control));
+                nodes.push((stats, control));
             }
         }
         Ok(Deployed::new(name, protocol, deployment, workload, nodes, None))
     }
 
-    /// Starts a process per node. The nodes run the current executable, which must call `launch::child` if its argument
+    /// Starts the deployment's processes. They run the current executable, which must call `launch::child` if its argument
     /// is [`NODE`]. The load comes over one connection, as that of peers does.
     pub fn launch(
         name: &str,
@@ -112,7 +125,7 @@ impl Deployed {
         Ok(deployed)
     }
 
-    /// Starts a process per node with the given command, and loads it with a workload.
+    /// Starts the deployment's processes with the given command, and loads it with a workload.
     pub fn launch_with(
         name: &str,
         protocol: Arc<dyn Protocol>,
@@ -131,7 +144,7 @@ impl Deployed {
             let mut control =
                 Control::connect(protocol.as_ref(), &deployment, index).map_err(Error::other)?;
             let stats = control.stats().map_err(Error::other)?;
-            nodes.push((NodeProcess { name: stats.node, pid: stats.pid }, control));
+            nodes.push((stats, control));
         }
         Ok(Deployed::new(name, protocol, deployment, workload, nodes, Some(cluster)))
     }
@@ -165,16 +178,30 @@ impl Deployed {
         Ok(())
     }
 
-    /// By node: the CPU time that it has used while slowed.
-    pub(crate) fn slowed_cpu_ns(&mut self) -> Result<Vec<u64>> {
+    /// The ids of its processes.
+    pub(crate) fn pids(&self) -> BTreeSet<u32> {
+        self.workers.iter().map(|(worker, _)| worker.pid).collect()
+    }
+
+    /// The statistics of each node. A node that restarts within its process is noticed here, by its lost connection.
+    fn stats(&mut self) -> Result<Vec<NodeStats>> {
         let ask = |(node, control): &mut (NodeProcess, Control)| {
-            control
-                .stats()
-                .map(|stats| stats.slowed_cpu_ns)
-                .map_err(|source| Error::other(StatsError { context: node.name.clone(), source }))
+            control.stats().map_err(|source| {
+                let context = format!("{} restarted or became unreachable during the measurement", node.name);
+                Error::other(StatsError { context, source })
+            })
         };
         let all = self.nodes.iter_mut().map(ask).collect();
         self.check_alive().and(all)
+    }
+
+    /// By node: the CPU time that its worker has used while slowed.
+    pub(crate) fn slowed_cpu_ns(&mut self) -> Result<Vec<u64>> {
+        let (stats, mut all) = (self.stats()?, vec![0; self.nodes.len()]);
+        for (_, nodes) in &self.workers {
+            nodes.iter().for_each(|node| all[*node] = stats[nodes[0]].slowed_cpu_ns);
+        }
+        Ok(all)
     }
 
     /// The error of a refused request, as text.
@@ -200,6 +227,7 @@ impl Deployed {
     /// Stops the nodes, if they were launched here.
     pub fn stop(&mut self) {
         self.nodes.clear();
+        self.workers.clear();
         self.client = None;
         if let Some(mut cluster) = self.cluster.take() {
             cluster.slow_down(1);
@@ -221,7 +249,7 @@ impl Target for Deployed {
     }
 
     fn nodes(&self) -> Vec<NodeProcess> {
-        self.nodes.iter().map(|n| n.0.clone()).collect()
+        self.workers.iter().map(|(worker, _)| worker.clone()).collect()
     }
 
     fn drive(&mut self, recorder: &mut Recorder) -> Result<()> {
@@ -229,35 +257,77 @@ impl Target for Deployed {
     }
 
     fn reported_usage(&mut self) -> Result<Option<Vec<Usage>>> {
-        let report = |(node, control): &mut (NodeProcess, Control)| {
-            let lost = |source| {
-                let context = format!("{} restarted or became unreachable during the measurement", node.name);
-                Error::other(StatsError { context, source })
-            };
-            let stats = control.stats().map_err(lost)?;
-            Ok(Usage {
-                cpu_ns: 1000 * (stats.cpu_user_us + stats.cpu_system_us),
-                user_ticks: stats.cpu_user_us,
-                system_ticks: stats.cpu_system_us,
-                wakeups: stats.counters.rounds,
-                preemptions: 0,
-                rss_kib: stats.rss_bytes / 1024,
-            })
-        };
-        self.is_remote.then(|| self.nodes.iter_mut().map(report).collect()).transpose()
+        if !self.is_remote && self.deployment.workers.is_none() {
+            return Ok(None);
+        }
+        let stats = self.stats()?;
+        let of_worker =
+            self.workers.iter().map(|(_, nodes)| Vec::from_iter(nodes.iter().map(|i| &stats[*i])));
+        Ok(Some(usage(&Vec::from_iter(of_worker))))
     }
 
     fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {
-        let mut all = BTreeMap::new();
-        for (node, control) in &mut self.nodes {
-            let Ok(stats) = control.stats() else { continue };
-            // Take every numeric counter, so that a new one needs no change here.
-            let Ok(serde_json::Value::Object(counters)) = serde_json::to_value(&stats.counters) else {
-                continue;
-            };
-            let numbers = counters.into_iter().filter_map(|(k, v)| Some((k, v.as_u64()?)));
-            all.insert(node.name.clone(), numbers.collect());
+        let mut all = BTreeMap::<String, BTreeMap<String, u64>>::new();
+        for (worker, nodes) in &self.workers {
+            for node in nodes {
+                let Ok(stats) = self.nodes[*node].1.stats() else { continue };
+                // Take every numeric counter, so that a new one needs no change here.
+                let Ok(serde_json::Value::Object(counters)) = serde_json::to_value(&stats.counters) else {
+                    continue;
+                };
+                let sums = all.entry(worker.name.clone()).or_default();
+                for (name, n) in counters.into_iter().filter_map(|(k, v)| Some((k, v.as_u64()?))) {
+                    *sums.entry(name).or_default() += n;
+                }
+            }
         }
         all
+    }
+}
+
+/// The usage of each worker, given its nodes' statistics. The workers of a host get equal shares of its memory, and of the
+/// CPU time of its other threads, such as the journals'. So each process counts once in their sum.
+fn usage(workers: &[Vec<&NodeStats>]) -> Vec<Usage> {
+    let host = |stats: &NodeStats| stats.worker.as_ref().map(SocketAddr::ip);
+    let of_worker = |nodes: &Vec<&NodeStats>| {
+        let own = nodes[0];
+        let others = workers.iter().map(|nodes| nodes[0]);
+        let siblings = match host(own) {
+            Some(_) => Vec::from_iter(others.filter(|other| host(other) == host(own))),
+            None => vec![own],
+        };
+        let process_us = siblings.iter().map(|stats| stats.cpu_user_us + stats.cpu_system_us).max();
+        let workers_us: u64 = siblings.iter().map(|stats| stats.worker_cpu_us).sum();
+        let (rest_us, shares) = (process_us.unwrap_or(0).saturating_sub(workers_us), siblings.len() as u64);
+        Usage {
+            cpu_ns: 1000 * own.worker_cpu_us + 1000 * rest_us / shares,
+            user_ticks: own.cpu_user_us,
+            system_ticks: own.cpu_system_us,
+            wakeups: nodes.iter().map(|stats| stats.counters.rounds).max().unwrap_or(0),
+            preemptions: 0,
+            rss_kib: own.rss_bytes / 1024 / shares,
+        }
+    };
+    workers.iter().map(of_worker).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_workers_of_a_host_add_up_to_its_process() {
+        let stats = |worker: &str, worker_cpu_us| NodeStats {
+            worker: worker.parse().ok(),
+            worker_cpu_us,
+            cpu_user_us: 100,
+            rss_bytes: 8192,
+            ..NodeStats::default()
+        };
+        let [a, b, c, alone] = [("127.0.0.1:1", 60), ("127.0.0.1:2", 20), ("127.0.0.2:1", 90), ("", 0)]
+            .map(|(worker, cpu_us)| stats(worker, cpu_us));
+        let used = usage(&[vec![&a, &a], vec![&b], vec![&c], vec![&alone]]);
+        let used = Vec::from_iter(used.iter().map(|usage| (usage.cpu_ns / 1000, usage.rss_kib)));
+        assert_eq!(used, [(70, 4), (30, 4), (100, 8), (100, 8)]);
     }
 }

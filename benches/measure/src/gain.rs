@@ -10,8 +10,13 @@ const NEAR_BEST: f64 = 0.9;
 const SLOWER: f64 = 0.95;
 
 /// The method, in the words of every output.
-pub const METHOD: &str = "The nodes were slowed so that each ran as if on a machine of its own, and the figures are scaled \
-                          back to full speed. They include no network delay.";
+pub fn method(has_workers: bool) -> String {
+    let (slowed, own) = if has_workers { ("workers", "core") } else { ("nodes", "machine") };
+    format!(
+        "The {slowed} were slowed so that each ran as if on a {own} of its own, and the figures are scaled back to full \
+         speed. They include no network delay."
+    )
+}
 
 /// A figure, and its range over the rounds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -45,14 +50,31 @@ pub struct Gain {
     pub name: String,
     /// Its number of nodes.
     pub nodes: usize,
+    /// The workers that run them, if nodes share workers.
+    pub workers: Option<usize>,
     /// Its best throughput relative to the first deployment's best.
     pub gain: Spread,
+    /// The same without slowing, if that was measured.
+    pub as_run: Option<AsRun>,
     /// By ascending number of clients.
     pub curve: Vec<Load>,
     /// Each role at the best load, in the protocol's order.
     pub roles: Vec<RoleTime>,
     /// The highest share of requests, at any load, that were refused or got no response. They are not counted.
     pub failed: f64,
+}
+
+/// A deployment at full speed, on cores that it shares with the load generator.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct AsRun {
+    /// Its throughput relative to the first deployment's.
+    pub gain: Spread,
+    /// Closed-loop clients.
+    pub clients: usize,
+    /// Operations per second.
+    pub throughput: f64,
+    /// The share of a core that the load generator used.
+    pub load_generator: f64,
 }
 
 /// A deployment under one load: medians over the rounds.
@@ -68,7 +90,7 @@ pub struct Load {
     pub slowdown: u32,
 }
 
-/// The busiest node of a role.
+/// The busiest node of a role, or the busiest worker that runs one of its nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RoleTime {
     /// The role.
@@ -173,11 +195,11 @@ impl Gain {
         out += &format!("\n{}\n", self.verdict(original).join("\n"));
         for gain in [original, self] {
             let RoleTime { role, cpu_us, .. } = gain.bottleneck();
-            let _ = writeln!(
-                out,
-                "The busiest node of `{}` is `{role}`, with {cpu_us:.2} µs per operation.",
-                gain.name
-            );
+            let busiest = match gain.workers {
+                Some(workers) => format!("worker of `{}`, out of {workers}, runs `{role}`", gain.name),
+                None => format!("node of `{}` is `{role}`", gain.name),
+            };
+            let _ = writeln!(out, "The busiest {busiest}, with {cpu_us:.2} µs per operation.");
             if gain.failed >= 0.005 {
                 let _ = writeln!(
                     out,
@@ -248,7 +270,9 @@ mod tests {
         Gain {
             name: "p".into(),
             nodes: 4,
+            workers: None,
             gain: Spread::default(),
+            as_run: None,
             curve: [64, 256, 1024, 4096].into_iter().zip(throughputs).map(load).collect(),
             roles: vec![RoleTime { role: "server".into(), nodes: 4, cpu_us: 1.0 }],
             failed: 0.0,

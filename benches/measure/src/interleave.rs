@@ -60,6 +60,7 @@ pub fn measure(target: &mut dyn Target, clients: usize, plan: &Plan) -> std::io:
     let mut recorder = Recorder::new(clients, plan.warm_up, plan.duration, target.nodes());
     recorder.progress = plan.progress;
     let reported = target.reported_usage()?;
+    recorder.is_reported = reported.is_some();
     target.drive(&mut recorder)?;
     if let Some((before, after)) = reported.zip(target.reported_usage()?) {
         recorder.use_reported(&before, &after);

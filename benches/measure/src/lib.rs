@@ -49,7 +49,7 @@ use std::collections::BTreeMap;
 pub trait Target {
     /// The target's name in reports.
     fn name(&self) -> String;
-    /// Its node processes.
+    /// Its node processes, or its workers if nodes share them.
     fn nodes(&self) -> Vec<NodeProcess>;
     /// Runs `recorder.clients` closed-loop clients while `recorder.running()` holds, then waits for the operations in
     /// flight.
@@ -59,7 +59,7 @@ pub trait Target {
     fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {
         BTreeMap::new()
     }
-    /// Each node's self-reported resource usage so far, if the nodes may be on other hosts.
+    /// Each node's self-reported resource usage so far, if the nodes may be on other hosts or share processes.
     fn reported_usage(&mut self) -> std::io::Result<Option<Vec<Usage>>> {
         Ok(None)
     }

@@ -7,12 +7,12 @@
 use serde::Serialize;
 use std::ops::Sub;
 
-/// A node and the process that runs it.
+/// A node, or a worker with several nodes, and the process that runs it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeProcess {
-    /// The node's name, such as `coordinator.0`.
+    /// The node's name, such as `coordinator.0`, or the worker's address.
     pub name: String,
-    /// Its process. Nodes that share one process also share its figures.
+    /// Its process.
     pub pid: u32,
 }
 

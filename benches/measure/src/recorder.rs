@@ -24,6 +24,8 @@ pub struct Recorder {
     pub(crate) whole_waves: bool,
     /// Called about ten times per second with the run's progress, from 0 to 1.
     pub progress: Option<fn(f64)>,
+    /// Whether the nodes report their usage, so that it is not read from `/proc`.
+    pub(crate) is_reported: bool,
     nodes: Vec<NodeProcess>,
     started: Instant,
     state: State,
@@ -57,6 +59,7 @@ impl Recorder {
             max_operations: None,
             whole_waves: false,
             progress: None,
+            is_reported: false,
             nodes,
             started: now,
             shown: now,
@@ -156,7 +159,7 @@ impl Recorder {
     }
 
     fn sample(&self) -> Vec<Option<Usage>> {
-        self.nodes.iter().map(|n| Usage::of(n.pid)).collect()
+        self.nodes.iter().filter(|_| !self.is_reported).map(|n| Usage::of(n.pid)).collect()
     }
 }
 

@@ -53,7 +53,7 @@ pub struct Latency {
 /// One node's figures, per operation unless stated otherwise.
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeFigures {
-    /// The node.
+    /// The node, or the address of a worker that nodes share.
     pub name: String,
     /// Its process.
     pub pid: u32,
@@ -208,9 +208,11 @@ impl Report {
     pub fn table(&self) -> String {
         let mut out = String::new();
         let width = self.targets.iter().map(String::len).max().unwrap_or(0).max(6);
+        let longest = self.runs.iter().flat_map(|m| &m.nodes).map(|node| node.name.len()).max().unwrap_or(0);
+        let (busiest, name) = (longest.max(12), longest.max(14));
         let _ = writeln!(
             out,
-            "{:width$} {:>7} {:>10} {:>9} {:>9} {:>9} {:>8} {:>12} {:>11} {:>8}",
+            "{:width$} {:>7} {:>10} {:>9} {:>9} {:>9} {:>8} {:>busiest$} {:>11} {:>8}",
             "target",
             "clients",
             "op/s",
@@ -226,7 +228,7 @@ impl Report {
             let m = |figure: fn(&Measurement) -> f64| self.median(target, clients, figure).unwrap_or(0.0);
             let _ = writeln!(
                 out,
-                "{target:width$} {clients:>7} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>8.2} {:>12} {:>11.3} {:>8.0}",
+                "{target:width$} {clients:>7} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>8.2} {:>busiest$} {:>11.3} {:>8.0}",
                 m(|m| m.throughput),
                 m(|m| m.latency_us.p50),
                 m(|m| m.latency_us.p99),
@@ -243,7 +245,7 @@ impl Report {
         });
         let _ = writeln!(
             out,
-            "\n{:width$} {:>7} {:>14} {:>9} {:>9} {:>9} {:>7} {:>9} {:>9} {:>9} {:>8}",
+            "\n{:width$} {:>7} {:>name$} {:>9} {:>9} {:>9} {:>7} {:>9} {:>9} {:>9} {:>8}",
             "target",
             "clients",
             "node",
@@ -263,7 +265,7 @@ impl Report {
                 };
                 let _ = writeln!(
                     out,
-                    "{target:width$} {clients:>7} {:>14} {:>9.3} {:>9.3} {:>9.3} {:>7.0}% {:>9.1} {:>9.1} {:>9.2} {:>8.1}",
+                    "{target:width$} {clients:>7} {:>name$} {:>9.3} {:>9.3} {:>9.3} {:>7.0}% {:>9.1} {:>9.1} {:>9.2} {:>8.1}",
                     node.name,
                     m(|n| n.cpu_us),
                     m(|n| n.user_us),
@@ -276,7 +278,7 @@ impl Report {
                 );
             }
             let client = self.median(target, clients, |m| m.client_cpu_us).unwrap_or(0.0);
-            let _ = writeln!(out, "{target:width$} {clients:>7} {:>14} {client:>9.3}", "(load)");
+            let _ = writeln!(out, "{target:width$} {clients:>7} {:>name$} {client:>9.3}", "(load)");
         });
         out
     }

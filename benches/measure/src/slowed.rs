@@ -1,6 +1,6 @@
 //! One run of closed-loop load on slowed nodes.
 //!
-//! Nodes that are slowed by a factor S (see `anabranch::slow`) behave as if each had a machine of its own, provided that
+//! Workers that are slowed by a factor S (see `anabranch::slow`) behave as if each had a core of its own, provided that
 //! this machine stays mostly idle. All figures are in their time: latencies are divided by S, and throughput is
 //! multiplied by it. The load generator is not slowed, since it stands for any number of clients' machines.
 
@@ -16,13 +16,13 @@ const MIN_SLOWDOWN: usize = 4;
 const MAX_UTILISATION: f64 = 0.5;
 
 /// The figures of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Run {
     /// Successful operations per second.
     pub throughput: f64,
     /// The median latency in microseconds.
     pub latency_us: f64,
-    /// By node: the CPU time of its event loop per operation, in nanoseconds.
+    /// By node: the CPU time of its worker per operation, in nanoseconds.
     pub cpu_ns: Vec<f64>,
     /// The operations that `cpu_ns` covers, which include the warm-up.
     pub operations: u64,
@@ -30,6 +30,8 @@ pub struct Run {
     pub failed: f64,
     /// The share that was in use of the machine, or of the load generator's core if that is higher.
     pub busy: f64,
+    /// The share of a core that the load generator used.
+    pub load_generator: f64,
 }
 
 impl Run {
@@ -43,9 +45,9 @@ pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The factor at which these nodes keep this machine at most half busy.
-pub fn slowdown(nodes: usize) -> u32 {
-    (2 * nodes).div_ceil(cores()).max(MIN_SLOWDOWN) as u32
+/// The factor at which this many workers keep this machine at most half busy. A node with its own process is one worker.
+pub fn slowdown(workers: usize) -> u32 {
+    (2 * workers).div_ceil(cores()).max(MIN_SLOWDOWN) as u32
 }
 
 /// Loads a [prepared](Deployed::prepare) deployment for at least `duration` of real time. It stays slowed afterwards.
@@ -54,7 +56,7 @@ pub fn slowdown(nodes: usize) -> u32 {
 /// If a node exits, or most requests fail.
 pub fn run(target: &mut Deployed, factor: u32, clients: usize, duration: Duration) -> Result<Run> {
     target.slow_down(factor)?;
-    let pids = Vec::from_iter(target.nodes().iter().map(|node| node.pid));
+    let pids = Vec::from_iter(target.pids());
     let used = || {
         [&pids[..], &[std::process::id()]].map(|pids| pids.iter().filter_map(|pid| cpu_ns(*pid)).sum::<u64>())
     };
@@ -77,5 +79,6 @@ pub fn run(target: &mut Deployed, factor: u32, clients: usize, duration: Duratio
         operations: total,
         failed: (refused + unknown) as f64 / recorder.operations() as f64,
         busy: ((nodes + own) / cores() as f64).max(own),
+        load_generator: own,
     })
 }

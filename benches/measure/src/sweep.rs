@@ -3,7 +3,7 @@
 //! The deployments take turns within each round, so that a disturbance of the machine affects them alike. The first
 //! round finds the numbers of clients. Later rounds repeat them, and the last ones repeat only those that decide a gain.
 
-use crate::gain::{Gain, Load, RoleTime, Spread};
+use crate::gain::{AsRun, Gain, Load, RoleTime, Spread};
 use crate::process::cpu_ns;
 use crate::report::median;
 use crate::slowed::{self, Run};
@@ -125,6 +125,40 @@ pub fn gains(targets: &mut [Deployed], sweep: &Sweep, mut begin: impl FnMut(&str
     Ok(Gains { gains, warning })
 }
 
+/// Adds [`Gain::as_run`] to the result of [`gains`]. The deployments take turns at full speed, with the sweep's own
+/// numbers of clients, or else each with those at which it was best when slowed.
+pub fn add_as_run(targets: &mut [Deployed], sweep: &Sweep, gains: &mut [Gain]) -> Result<()> {
+    let mut loads: Vec<(usize, usize, Vec<Run>)> = Vec::new();
+    for (i, gain) in gains.iter().enumerate() {
+        let own = [gain.needed_clients(), gain.best().clients];
+        let clients =
+            BTreeSet::from_iter(if sweep.clients.is_empty() { &own[..] } else { &sweep.clients[..] });
+        loads.extend(clients.into_iter().map(|clients| (i, *clients, Vec::new())));
+    }
+    for _ in 0..sweep.rounds.max(1) {
+        for (i, clients, runs) in &mut loads {
+            runs.push(slowed::run(&mut targets[*i], 1, *clients, sweep.duration)?);
+        }
+    }
+    let middle =
+        |runs: &[Run], figure: fn(&Run) -> f64| median(runs.iter().map(figure).collect()).unwrap_or(0.0);
+    let throughput = |runs: &[Run]| middle(runs, |run| run.throughput);
+    loads.sort_by(|a, b| a.0.cmp(&b.0).then(throughput(&b.2).total_cmp(&throughput(&a.2))));
+    loads.dedup_by_key(|load| load.0);
+    for (gain, (_, clients, runs)) in gains.iter_mut().zip(&loads) {
+        let original = &loads[0].2;
+        let rounds =
+            runs.iter().zip(original).map(|(scaled, original)| scaled.throughput / original.throughput);
+        gain.as_run = Some(AsRun {
+            gain: Spread::around(throughput(runs) / throughput(original), rounds),
+            clients: *clients,
+            throughput: throughput(runs),
+            load_generator: middle(runs, |run| run.load_generator),
+        });
+    }
+    Ok(())
+}
+
 /// Of the deployments that were `active` so far, those that are measured with this many `clients`.
 fn next_targets(levels: &[Level], active: &[usize], clients: usize, duration: Duration) -> Vec<usize> {
     let Some(last) = levels.last() else { return active.to_vec() };
@@ -150,8 +184,8 @@ fn first_runs(
 ) -> Result<Level> {
     let (mut slowdowns, mut runs) = (vec![1; targets.len()], vec![Vec::new(); targets.len()]);
     for group in active.chunks(if clients <= MAX_CLIENTS_SLOWED_EQUALLY { active.len() } else { 1 }) {
-        let nodes = group.iter().map(|&i| targets[i].nodes().len()).max().unwrap_or(1);
-        let (mut factor, mut raises) = (slowed::slowdown(nodes), 0..RAISES);
+        let workers = group.iter().map(|&i| targets[i].nodes().len()).max().unwrap_or(1);
+        let (mut factor, mut raises) = (slowed::slowdown(workers), 0..RAISES);
         // The last deployments are usually the largest, and decide the factor.
         while let Some(&i) = group.iter().rfind(|&&i| runs[i].is_empty()) {
             let run = slowed::run(&mut targets[i], factor, clients, duration)?;
@@ -192,7 +226,9 @@ fn gain(levels: &[Level], index: usize, target: &Deployed) -> Gain {
     };
     Gain {
         name: target.name(),
-        nodes: target.nodes().len(),
+        nodes: target.deployment().layout().nodes() as usize,
+        workers: target.deployment().workers.as_ref().map(|_| target.nodes().len()),
+        as_run: None,
         gain: Spread::around(
             best.throughput(index) / original.throughput(0),
             rounds.map(|(scaled, original)| scaled.throughput / original.throughput),
@@ -205,7 +241,7 @@ fn gain(levels: &[Level], index: usize, target: &Deployed) -> Gain {
 
 /// The CPU time of the whole machine, less that of the nodes and of this process.
 fn other_cpu_seconds(targets: &[Deployed]) -> Option<f64> {
-    let pids = targets.iter().flat_map(Target::nodes).map(|node| node.pid).chain([std::process::id()]);
+    let pids = targets.iter().flat_map(Deployed::pids).chain([std::process::id()]);
     let own: u64 = pids.map(cpu_ns).sum::<Option<_>>()?;
     Some(busy_seconds(&std::fs::read_to_string("/proc/stat").ok()?)? - own as f64 / 1e9)
 }
@@ -228,8 +264,7 @@ mod tests {
             let mut runs = vec![Vec::new(); 2];
             for &i in &active {
                 let throughput = peaks[i].min(10_000.0 * clients as f64);
-                let (latency_us, failed, busy) = Default::default();
-                runs[i].push(Run { throughput, latency_us, cpu_ns: Vec::new(), operations: 1, failed, busy });
+                runs[i].push(Run { throughput, ..Run::default() });
                 reached[i] = clients;
             }
             levels.push(Level { clients, slowdowns: vec![20; 2], runs });

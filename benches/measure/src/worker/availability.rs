@@ -1,6 +1,6 @@
-//! Estimates how many failures of hosts stop a deployment, if each node has its own host.
+//! Estimates how many failures of hosts stop a deployment. Without `workers`, each node has its own host.
 //!
-//! The simulator finds the instances that the original protocol cannot do without. A host's failure disables its
+//! The simulator finds the instances that the original protocol cannot do without. A node's failure disables its
 //! instance: for all keys if the node shares fate or is not partitioned, and otherwise for the keys of its partition.
 
 use super::{Experiment, JobError};
@@ -19,7 +19,7 @@ pub struct Availability {
 /// The failures that stop a deployment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outages {
-    /// The number of hosts.
+    /// The number of hosts that have nodes.
     pub hosts: u32,
     /// Single hosts.
     pub singles: Fatal,
@@ -48,30 +48,31 @@ impl Availability {
         let fatal = fatal_sets(tester, &Vec::from_iter(requests)).map_err(JobError::verifier)?;
         let count = |number| {
             let (protocol, deployment) = experiment.parse(number, protocols)?;
-            Ok(Outages::of(original, &fatal, protocol, &deployment.layout()))
+            let layout = deployment.layout();
+            let hosts = Vec::from_iter(deployment.processes(protocol).iter().map(|host| host.nodes()));
+            Ok(Outages::of(original, &fatal, protocol, &layout, &hosts))
         };
         (0..experiment.deployments.len()).map(count).collect()
     }
 }
 
 impl Outages {
-    /// Maps the `fatal` sets of the `original` to the nodes of a protocol that is derived from it.
+    /// Maps the `fatal` sets of the `original` to the `hosts` of a protocol that is derived from it.
     pub fn of(
         original: &dyn Protocol,
         fatal: &[Vec<Instance>],
         protocol: &dyn Protocol,
         layout: &Layout,
+        hosts: &[Vec<NodeIndex>],
     ) -> Outages {
         let infos = protocol.role_infos;
-        let nodes = |(role, instance): Instance| {
+        let nodes = |down: &[NodePosition], (role, instance): Instance| {
             let is_of = |node: &NodePosition| {
                 let whole = infos[usize::from(node.role)].whole.unwrap_or(node.role);
                 node.instance == instance
                     && protocol.roles[usize::from(whole)] == original.roles[usize::from(role)]
             };
-            Vec::from_iter(
-                (0..layout.nodes()).filter_map(|node| layout.position(NodeIndex(node))).filter(is_of),
-            )
+            Vec::from_iter(down.iter().copied().filter(is_of))
         };
         let is_partial = |node: &NodePosition| {
             let role = usize::from(node.role);
@@ -82,19 +83,36 @@ impl Outages {
             let is_comparable = is_partial(one) && (protocol.is_sharded || one.role == other.role);
             !is_comparable || one.partition == other.partition
         };
-        let (mut singles, mut pairs) = (Fatal::default(), Fatal::default());
-        for set in fatal {
-            let first = nodes(set[0]);
-            let Some(&second) = set.get(1) else {
-                first.iter().for_each(|node| singles.add(is_partial(node)));
-                continue;
+        let has_all_keys = |lost: &Vec<NodePosition>| {
+            lost.iter().any(|node| {
+                let partitions = lost.iter().filter(|other| other.role == node.role).count();
+                !is_partial(node) || partitions == layout.roles[usize::from(node.role)].partitions as usize
+            })
+        };
+        // If the failure of these hosts stops the service: whether it does so only for some keys.
+        let outage = |failed: &[usize]| {
+            let down = failed.iter().flat_map(|host| &hosts[*host]);
+            let down = Vec::from_iter(down.filter_map(|node| layout.position(*node)));
+            let outage_of = |set: &Vec<Instance>| {
+                let lost = Vec::from_iter(set.iter().map(|instance| nodes(&down, *instance)));
+                let (first, last) = (lost.first()?, lost.last()?);
+                let overlaps = first.iter().any(|one| last.iter().any(|other| share_keys(one, other)));
+                overlaps.then(|| !lost.iter().all(has_all_keys))
             };
-            for other in nodes(second) {
-                let overlapping = first.iter().filter(|one| share_keys(one, &other));
-                overlapping.for_each(|one| pairs.add(is_partial(one) || is_partial(&other)));
+            fatal.iter().filter_map(outage_of).min()
+        };
+        let (mut singles, mut pairs, mut survived) =
+            (Fatal::default(), Fatal::default(), Vec::<usize>::new());
+        for host in 0..hosts.len() {
+            if let Some(is_partial) = outage(&[host]) {
+                singles.add(is_partial);
+                continue;
             }
+            let with_earlier = survived.iter().filter_map(|other| outage(&[*other, host]));
+            with_earlier.for_each(|is_partial| pairs.add(is_partial));
+            survived.push(host);
         }
-        Outages { hosts: layout.nodes(), singles, pairs }
+        Outages { hosts: hosts.len() as u32, singles, pairs }
     }
 }
 

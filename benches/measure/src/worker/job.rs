@@ -1,18 +1,21 @@
 //! The jobs that `scale` sends to a worker, and the worker's responses.
 
 use super::{JobError, Profiled};
-use crate::{Deployed, Gains, Sweep, WorkloadFile, gains};
+use crate::{Deployed, Gains, Sweep, Target, WorkloadFile, gains, slowed, sweep};
 use anabranch::core::node::Protocol;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, placement};
 use anabranch::launch::LaunchOptions;
 use anabranch_verifier::equivalence::comparison::{Judgement, Options, TableSource, of_compiled};
 use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 const ROUNDS: usize = 6;
+/// With more workers than this for each core, nodes are so slow that half of the rounds must do.
+const MANY_WORKERS_PER_CORE: usize = 12;
 const RUN: Duration = Duration::from_millis(200);
 
 /// A job.
@@ -44,6 +47,8 @@ pub struct Experiment {
     pub workload: String,
     /// An empty directory for the nodes' data.
     pub directory: PathBuf,
+    /// The number of loopback hosts on which the deployments with `workers` are placed.
+    pub hosts: Option<usize>,
 }
 
 /// A line of a worker's output.
@@ -129,7 +134,15 @@ impl Experiment {
         let (name, text) = self.deployments.get(number).ok_or(JobError::NoDeployment)?;
         let protocol = protocols.iter().find(|protocol| protocol.name == name);
         let protocol = *protocol.ok_or_else(|| JobError::NoProtocol(name.clone()))?;
-        Ok((protocol, Deployment::parse(&self.directory.join("deployment.toml"), text, protocol)?))
+        let mut deployment = Deployment::parse(&self.directory.join("deployment.toml"), text, protocol)?;
+        if let Some(hosts) = self.hosts.filter(|_| deployment.workers.is_some()) {
+            let address = |place: placement::Place| {
+                SocketAddr::from((Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + place.host as u32), 0))
+            };
+            let places = placement::place(protocol, &deployment, hosts, &[]);
+            deployment.set_addresses(&Vec::from_iter(places.into_iter().map(address)));
+        }
+        Ok((protocol, deployment))
     }
 
     pub(crate) fn workload(&self) -> Result<WorkloadFile, JobError> {
@@ -166,7 +179,18 @@ fn measure(
     let mut running: Vec<Deployed> =
         (0..experiment.deployments.len()).map(launch).collect::<Result<_, _>>()?;
     progress("loading keys");
-    let sweep = Sweep { clients: Vec::from_iter(clients), rounds: ROUNDS, duration: RUN };
+    let has_many = |deployed: &Deployed| deployed.nodes().len() > MANY_WORKERS_PER_CORE * slowed::cores();
+    let rounds = if experiment.hosts.is_some() && running.iter().any(has_many) { ROUNDS / 2 } else { ROUNDS };
+    let extent = Sweep { clients: Vec::from_iter(clients), rounds, duration: RUN };
     let prepared = running.iter_mut().try_for_each(|deployed| deployed.prepare().map(drop));
-    prepared.and_then(|()| gains(&mut running, &sweep, progress)).map_err(JobError::Run)
+    let mut measured =
+        prepared.and_then(|()| gains(&mut running, &extent, progress)).map_err(JobError::Run)?;
+    let fits = |deployed: &Deployed| {
+        deployed.deployment().workers.as_ref().is_some_and(|w| w.per_host as usize <= slowed::cores())
+    };
+    if experiment.hosts == Some(1) && running.iter().all(fits) {
+        progress("at full speed");
+        sweep::add_as_run(&mut running, &extent, &mut measured.gains).map_err(JobError::Run)?;
+    }
+    Ok(measured)
 }
