@@ -113,6 +113,20 @@ fn the_written_deployment_keeps_the_settings_of_the_original() {
 }
 
 #[test]
+fn new_nodes_join_the_workers_of_the_original() {
+    let dir = Dir::with_crate("workers");
+    dir.write(
+        "deployment.toml",
+        "protocol = 'store'\nworkers = 2\n[roles.server]\ninstances = 1\naddresses = ['127.0.0.1:7000']\n",
+    );
+    dir.run("rewrite src/lib.rs --auto --nodes 4 --check none --out out").is(0, "`place`");
+    let written: toml::Table = dir.read("out/store_scaled.toml").parse().unwrap();
+    assert_eq!(written["workers"].as_integer(), Some(2));
+    let addresses = toml::Value::from(["127.0.0.1:7000", "127.0.0.1:7001"].repeat(2));
+    assert_eq!(written["roles"]["server"]["addresses"], addresses);
+}
+
+#[test]
 fn without_a_number_of_nodes_there_are_three_partitions() {
     let dir = Dir::with_crate("three");
     dir.run("rewrite src/lib.rs --auto --check none --out out").is(0, "partitions = 3");
@@ -185,6 +199,11 @@ fn bad_input_is_refused_before_anything_is_built() {
     dir.run("scale src/lib.rs --nodes 4 --workload w.toml").is(2, "w.toml:3:");
     dir.run("scale src/lib.rs --nodes 4 --out src/scaled").is(2, "among the crate's sources");
     dir.run("scale src/lib.rs --nodes 4 --features fast").is(2, "has no feature `fast`");
+    dir.run("scale src/lib.rs").is(2, "--nodes");
+    dir.run("scale src/lib.rs --nodes 4 --hosts 1").is(2, "cannot be used with");
+    dir.run("scale src/lib.rs --cores 4").is(2, "--hosts");
+    dir.run("scale src/lib.rs --hosts 3").is(2, "add `--cores`");
+    dir.run("scale src/lib.rs --hosts 3 --cores 4000000000").is(2, "too many to measure");
     dir.run("scale src/lib.rs --nodes 1").is(1, "uses all nodes already");
     dir.run("scale src/lib.rs --nodes 4 --out .").is(2, "was not written by `scale`");
     dir.write("deployment.toml", "protocol = \"store\"\n[roles.server]\ninstances = 2\n");
@@ -223,10 +242,17 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     dir.write("scaled/.cargo/config.toml", &config);
     dir.write("scaled/.gitignore", "/mine\n");
 
-    // After an edit, and with more nodes, the plan stays: stored data depends on it.
+    // After an edit, and on other machines, the plan stays: stored data depends on it.
     dir.write("src/rules.rs", &STORE.replace("digest(v)", "digest(v / 2)"));
     dir.run("check scaled/store_scaled.rs").is(0, "no longer matches");
-    let second = dir.run("scale src/rules.rs --nodes 6 --clients 200").is(0, "Keeping the plan").text;
+    let second =
+        dir.run("scale src/rules.rs --hosts 2 --cores 3 --clients 200").is(0, "Keeping the plan").text;
+    assert!(
+        second.contains("The busiest worker") && second.contains("place store_scaled.toml HOST1 HOST2"),
+        "{second}"
+    );
+    let deployment = dir.read("scaled/store_scaled.toml");
+    assert!(deployment.contains("workers = 3") && deployment.contains("weight = 100"), "{deployment}");
     assert!(second.contains("Your gain with 200 open requests"), "{second}");
     assert!(second.contains("from the profile in") && !second.contains("and profiling"), "{second}");
     assert_eq!(dir.read("scaled/store_scaled.plan.toml"), plan);

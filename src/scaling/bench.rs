@@ -91,10 +91,13 @@ const RUNNING: &str = "
 op/s      operations completed per second; the load comes from one thread, which can do 1,000,000 / its µs/op
 wakes/op  turns of the nodes' event loops per operation";
 const LEGEND: &str = "
-busiest   the bottleneck: the node that uses the most CPU time per operation (its µs/op)
+busiest   the bottleneck: the node or worker that uses the most CPU time per operation (its µs/op)
 limit/s   what the busiest node could do on a dedicated core, at this number of clients
 batch     operations per tick (op/tick); larger batches are cheaper
 ";
+
+const WORKERS: &str =
+    "HOST:PORT a worker with all its nodes, and an equal share of its host's memory and other threads\n";
 
 /// Reports all runs and compares the original with each scaled protocol. Returns the text and the JSON document.
 fn compared(args: &Bench, report: &Report, setting: &str, gains: Option<Gains>) -> (String, Value) {
@@ -107,10 +110,20 @@ fn compared(args: &Bench, report: &Report, setting: &str, gains: Option<Gains>) 
         text += &format!("\n{}", comparison.text());
     }
     text.extend([setting, LEGEND]);
+    if report.runs.iter().flat_map(|run| &run.nodes).any(|row| row.name.contains(':')) {
+        text += WORKERS;
+    }
     if let Some(Gains { gains, warning }) = &gains {
-        text += "\nWith a machine for each node:\n";
+        let has_workers = gains.iter().any(|gain| gain.workers.is_some());
+        text += if has_workers {
+            "\nWith a core for each worker:\n"
+        } else {
+            "\nWith a machine for each node:\n"
+        };
         text.extend(gains[1..].iter().map(|scaled| format!("\n{}", scaled.table(&gains[0]))));
-        text.extend([gain::METHOD].into_iter().chain(warning.as_deref()).map(|line| format!("{line}\n")));
+        text.extend(
+            [gain::method(has_workers)].into_iter().chain(warning.clone()).map(|line| format!("{line}\n")),
+        );
     }
     let gains = gains.map(|gains| gains.gains).unwrap_or_default();
     (text, json!({ "runs": runs, "comparisons": compared, "gains": gains }))

@@ -122,7 +122,7 @@ fn write(args: &Rewrite, original: &Original, derivation: &Derivation, plan: &Pl
         deployment.display(),
         deployment::takeover(&derivation.protocol)
     );
-    deployment::notes(original.deployment.as_ref()).iter().for_each(|note| println!("  {note}"));
+    deployment::notes(&file).iter().for_each(|note| println!("  {note}"));
     for (n, step) in derivation.steps.iter().enumerate().filter(|_| args.steps) {
         put(&out.join(name).join(plan::diff::file_name(n, step)), plan::diff::unified(step))?;
     }

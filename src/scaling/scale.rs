@@ -2,6 +2,7 @@
 
 mod availability;
 mod estimate;
+mod hosts;
 mod manifest;
 mod measure;
 mod mirror;
@@ -31,6 +32,9 @@ use package::Package;
 use size::Measured;
 use std::time::Instant;
 
+/// Takes the place of a comparison's summary.
+const SAME_RULES: &str = "The rules are those of the original, so they were not compared.";
+
 /// Everything that is known about a scaled protocol.
 struct Scaled {
     chosen: Chosen,
@@ -46,6 +50,8 @@ struct Scaled {
 pub fn run(args: &Scale) -> Result {
     let started = Instant::now();
     let stage = |text: &str| println!("\n[{:>4} s] {text}", started.elapsed().as_secs());
+    let shared = hosts::of(args)?;
+    let budget = args.nodes.unwrap_or(hosts::MAX_NODES);
     let original = &Original::read(&args.file, args.protocol.as_deref(), args.deployment.as_deref())?;
     let workload = args.workload.as_deref().map(|path| read_workload(path, &original.base)).transpose()?;
     let workload = workload.unwrap_or_default();
@@ -59,11 +65,12 @@ pub fn run(args: &Scale) -> Result {
     let package = Package::of(original, &features)?;
     let out = Out::check(&args.out, &package)?;
     let kept = if args.replan { None } else { out.plan(&original.base.name)? };
-    let sizes = sizes(original, &workload, kept.as_ref())?;
-    choose::check_budget(original, &sizes, args.nodes)?;
+    let sizes = Sizes { hosts: shared, ..sizes(original, &workload, kept.as_ref())? };
+    choose::check_budget(original, &sizes, budget)?;
+    hosts::too_few(&sizes).iter().for_each(|warning| println!("warning: {warning}"));
     let comparison = Comparison { effort: args.check, seed: 0, is_compiled_later: true };
     // A kept plan that no longer applies fails before anything is built.
-    let kept = kept.map(|plan| keep(original, plan, &sizes, args)).transpose()?;
+    let kept = kept.map(|plan| keep(original, plan, &sizes, budget, args)).transpose()?;
 
     let clients = args.clients.map(|clients| clients as usize);
     let bench = Bench {
@@ -74,8 +81,7 @@ pub fn run(args: &Scale) -> Result {
         clients,
         out: &args.out,
     };
-    let mut limits =
-        Limits { nodes: Some(args.nodes), grants: Grant::named(&args.assume), ..Limits::default() };
+    let mut limits = Limits { nodes: Some(budget), grants: Grant::named(&args.assume), ..Limits::default() };
     stage("Estimating from the rules");
     estimate::plan(&bench, &limits, kept.as_ref())?;
     let stored = kept.as_ref().and_then(|_| out.profile(&bench));
@@ -90,15 +96,20 @@ pub fn run(args: &Scale) -> Result {
     let mix = &stored.profiled.mix;
     let subject = Subject::new(&original.as_deployed(), bench.summed(&stored.profiled), sizes);
     let search = Search::new(&subject);
-    println!("{}\n{}", report::workload(mix, &bench), choose::bottleneck(original, &search.original()));
+    let before = search.original();
+    println!("{}\n{}", report::workload(mix, &bench), choose::bottleneck(original, &before));
+    let has_same_rules = |plan: &Plan| shared.is_some() && plan.steps.is_empty();
 
     let show = |found: &Found, derivation: &Derivation| {
         print!("{derivation}");
         println!("predicted: {:.2}× on {} nodes", found.prediction.gain, found.prediction.nodes);
-        if !derivation.protocol.is_sharded() && comparison.budget().is_some() {
+        if !derivation.protocol.is_sharded() && comparison.budget().is_some() && !has_same_rules(&found.plan)
+        {
             stage("Comparing the result with the original, from source");
         }
     };
+    // On shared hosts, the original's rules with `workers` are the result if no plan gains.
+    let mut nothing_gains = false;
     let (mut scaled, worker) = loop {
         let mut chosen = match &kept {
             Some((plan, derivation)) => {
@@ -106,24 +117,41 @@ pub fn run(args: &Scale) -> Result {
                 let (prediction, _) = predict(&search, plan, &[])?;
                 let found = Found { plan: plan.clone(), prediction, ..search.best(&limits) };
                 show(&found, derivation);
-                Chosen {
-                    found,
-                    checked: comparison.of_source(original, derivation).map_err(|rejected| rejected.error)?,
-                    derivation: derivation.clone(),
-                }
+                let checked = match has_same_rules(plan) {
+                    true => SAME_RULES.into(),
+                    false => comparison.of_source(original, derivation).map_err(|rejected| rejected.error)?,
+                };
+                Chosen { found, checked, derivation: derivation.clone() }
+            }
+            None if nothing_gains => {
+                println!(
+                    "No plan gains on these hosts, so the result has the original's rules and nodes, on workers."
+                );
+                let found = Found { withheld: search.best(&limits).withheld, ..search.unchanged_plan() };
+                Chosen { derivation: original.derive(&found.plan)?, found, checked: SAME_RULES.into() }
             }
             None => {
-                stage(&format!("Searching for the best plan for {} nodes", args.nodes));
-                choose::best(original, &search, &mut limits, comparison, show)?.map_err(|found| {
-                    choose::nothing_gains(original, &found, &choose::offers(&search, &limits, &found))
-                })?
+                let machines = shared.map_or_else(|| format!("{budget} nodes"), hosts::text);
+                stage(&format!("Searching for the best plan for {machines}"));
+                match choose::best(original, &search, &mut limits, comparison, show)? {
+                    Ok(chosen) => chosen,
+                    Err(_) if shared.is_some() => {
+                        nothing_gains = true;
+                        continue;
+                    }
+                    Err(found) => {
+                        let offers = choose::offers(&search, &limits, &found);
+                        return Err(choose::nothing_gains(original, &found, &offers));
+                    }
+                }
             }
         };
+        let states = comparison.budget().filter(|_| !has_same_rules(&chosen.found.plan));
         let is_by_command = is_sharded_by_command(&chosen.found.plan);
         if is_by_command && !is_stored {
             check_command_keys(&stored.profiled)?;
         }
-        stage(match comparison.budget() {
+        stage(match states {
             Some(_) => "Building the result, and comparing the compiled protocols",
             None => "Building the result",
         });
@@ -133,8 +161,7 @@ pub fn run(args: &Scale) -> Result {
             check_command_keys(&bench.profile_with(&worker)?)?;
         }
         let crashes = !compare::assumes_crashes(&chosen.derivation);
-        let compared =
-            comparison.budget().map(|budget| bench.compare(&worker, &chosen, budget, crashes)).transpose()?;
+        let compared = states.map(|states| bench.compare(&worker, &chosen, states, crashes)).transpose()?;
         compared.iter().for_each(|compared| print!("{}", compared.report));
         let compiled = match compared {
             None => String::new(),
@@ -173,23 +200,29 @@ pub fn run(args: &Scale) -> Result {
             }
         };
         stage("Measuring");
-        let (planned, mut curve) = predict(&search, &chosen.found.plan, &Vec::from_iter(1..=args.nodes))?;
+        let largest = args.nodes.unwrap_or(chosen.found.prediction.nodes);
+        let (planned, mut curve) = predict(&search, &chosen.found.plan, &Vec::from_iter(1..=largest))?;
         curve.dedup_by_key(|prediction| prediction.nodes);
         // Smaller deployments may replace a new plan's, but not a kept one's.
-        let counts = size::candidates(if kept.is_some() { &[] } else { &curve }, planned, clients);
-        let measured = Measured::new(bench.measure(&worker, &chosen, &counts)?, clients);
+        let is_final = kept.is_some() || nothing_gains;
+        let counts = size::candidates(if is_final { &[] } else { &curve }, planned, clients);
+        let measured = Measured::new(bench.measure(&worker, &before, &chosen, &counts)?, clients);
         print!("{}", measured.text());
+        if shared.is_some() && !is_final && !measured.pays() {
+            nothing_gains = true;
+            continue;
+        }
         if measured.is_resized() {
             chosen.found.prediction = counts[measured.chosen].clone();
             chosen.found.plan = measure::resized(&chosen.found.plan, &chosen.found.prediction);
         }
-        if let Some(message) = measured.rejection().filter(|_| kept.is_none()) {
+        if let Some(message) = measured.rejection().filter(|_| !is_final) {
             let offers = choose::offers(&search, &limits, &chosen.found);
             offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
             return Err(Exit::Violation.error(message));
         }
         stage("Simulating failures of hosts");
-        let availability = Availability::new(original, &chosen, bench.outages(&worker, &chosen));
+        let availability = Availability::new(original, &chosen, bench.outages(&worker, &before, &chosen));
         print!("{}", availability.text());
         break (Scaled { chosen, compiled, curve, measured, availability }, worker);
     };
@@ -197,7 +230,7 @@ pub fn run(args: &Scale) -> Result {
     let offers = choose::offers(&search, &limits, &scaled.chosen.found);
     offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
     scaled.chosen.checked = format!("{} {}", scaled.chosen.checked, scaled.compiled).trim().to_owned();
-    let report = report::Report { bench: &bench, scaled: &scaled, mix, offers: &offers, budget: args.nodes };
+    let report = report::Report { bench: &bench, scaled: &scaled, mix, offers: &offers, budget };
     stage("Writing the results");
     out.write(&report, &stored, &worker, kept.is_some())?;
     Ok(Exit::Ok)
@@ -258,14 +291,20 @@ fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> R
 }
 
 /// Applies the plan that is kept in `--out` to the current protocol.
-fn keep(original: &Original, mut plan: Plan, sizes: &Sizes, args: &Scale) -> Result<(Plan, Derivation)> {
+fn keep(
+    original: &Original,
+    mut plan: Plan,
+    sizes: &Sizes,
+    budget: u32,
+    args: &Scale,
+) -> Result<(Plan, Derivation)> {
     let help = "`--replan` searches for a new plan, which cannot use the data stored under this one";
     for (role, instances) in &sizes.instances {
         plan.roles.entry(role.clone()).or_default().instances = Some(*instances);
     }
     let derivation = original.derive(&plan).map_err(|error| with_help(error, help))?;
     let nodes = measure::nodes(&derivation, &plan);
-    if nodes > args.nodes {
+    if nodes > budget {
         return Err(usage(format!("the plan in {} needs {nodes} nodes\n  help: {help}", args.out.display())));
     }
     Ok((plan, derivation))

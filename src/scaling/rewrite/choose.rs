@@ -51,9 +51,10 @@ pub fn check_budget(original: &Original, sizes: &Sizes, nodes: u32) -> Result<()
         roles().map(|role| format!("{} {}", instances(role), p.role(role).name)).collect();
     match nodes < needed {
         true => Err(usage(format!(
-            "`{}` already needs {needed} nodes ({}), and instances are never removed\n  help: pass a larger `--nodes`",
+            "`{}` already needs {needed} nodes ({}), and instances are never removed\n  help: {}",
             p.name,
-            each.join(", ")
+            each.join(", "),
+            sizes.hosts.map_or("pass a larger `--nodes`", |_| "plan for fewer instances")
         ))),
         false => Ok(()),
     }

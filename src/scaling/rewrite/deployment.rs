@@ -5,6 +5,7 @@ use crate::exit::{Result, usage};
 use anabranch::deploy::{DeploymentFile, Installation};
 use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use toml_edit::Value;
 
@@ -103,13 +104,24 @@ impl OriginalDeployment {
         new.canonical()
     }
 
-    /// Gives parts the durability of their role. New nodes get free ports on the host of their instance, until the user
-    /// assigns machines.
+    /// Gives parts the durability and weight of their role. New nodes get free ports on the host of their instance, until
+    /// the user assigns machines. On a host that has all its `workers`, they join those in turn.
     fn place_nodes(&self, new: &mut DeploymentFile, derivation: &Derivation, plan: &Plan) {
         let (old, scaled, instances) = (&self.file, &derivation.protocol, emit::instances(derivation, plan));
         let all = old.keys(&["roles"]).into_iter().flat_map(|role| old.addresses(&role));
+        let mut used = BTreeSet::from_iter(all.map(str::to_owned));
         let mut port: u32 =
-            all.filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).max().unwrap_or(0);
+            used.iter().filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).max().unwrap_or(0);
+        let mut further_address = |host: &str| {
+            port += 1;
+            let on_host =
+                Vec::from_iter(used.iter().filter(|address| address.starts_with(&format!("{host}:"))));
+            if old.number(&["workers"]).is_some_and(|most| on_host.len() >= most.max(1) as usize) {
+                return on_host[port as usize % on_host.len()].clone();
+            }
+            used.insert(format!("{host}:{port}"));
+            format!("{host}:{port}")
+        };
         let of_instance = |role: &str, instance: usize| {
             let size = self.number(role, "partitions").unwrap_or(1).max(1) as usize;
             old.addresses(role).chunks(size).nth(instance).unwrap_or_default().to_vec()
@@ -120,6 +132,9 @@ impl OriginalDeployment {
             if let Some(durability) = durability(&role.name).or(durability(whole)) {
                 new.set(&["roles", &role.name, "durability"], durability);
             }
+            if let Some(weight) = self.number(&role.name, "weight").or(self.number(whole, "weight")) {
+                new.set(&["roles", &role.name, "weight"], i64::from(weight));
+            }
             let Some(fallback) = old.addresses(whole).first().copied() else { continue };
             let partitions = if role.partitioned { emit::partitions(scaled, plan, role) } else { 1 };
             let mut addresses = Vec::new();
@@ -129,10 +144,7 @@ impl OriginalDeployment {
                 let host = first.rsplit_once(':').map_or(first, |(host, _)| host);
                 addresses.extend((0..partitions as usize).map(|partition| match known.get(partition) {
                     Some(address) => address.to_string(),
-                    None => {
-                        port += 1;
-                        format!("{host}:{port}")
-                    }
+                    None => further_address(host),
                 }));
             }
             new.set_addresses(&role.name, addresses);
@@ -184,12 +196,11 @@ pub fn text(file: &DeploymentFile, scaled: &Protocol) -> String {
 }
 
 /// The manual steps that remain after a deployment file was carried over.
-pub fn notes(original: Option<&OriginalDeployment>) -> Vec<&'static str> {
-    let Some(OriginalDeployment { file, .. }) = original else { return Vec::new() };
+pub fn notes(file: &DeploymentFile) -> Vec<&'static str> {
     let notes = [
         (
             file.keys(&["roles"]).iter().any(|role| file.get(&["roles", role, "addresses"]).is_some()),
-            "new nodes have the host of their instance: give each a machine",
+            "new nodes have the host of their instance: give each a machine, or run `place`",
         ),
         (file.get(&["tls"]).is_some(), "new nodes need certificates: run `certify` for this file"),
     ];

@@ -49,7 +49,7 @@ impl Original {
                 ),
             }
         }
-        Sizes { instances: plan::auto::instances(&self.as_deployed(), &instances), partitions }
+        Sizes { instances: plan::auto::instances(&self.as_deployed(), &instances), partitions, hosts: None }
     }
 
     /// The protocol with the deployment's numbers as the defaults of its params. A key may fix a param to its default.

@@ -12,7 +12,14 @@ pub struct Scale {
     pub file: PathBuf,
     /// The number of machines; each runs one node
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
-    pub nodes: u32,
+    #[arg(required_unless_present = "hosts", conflicts_with_all = ["hosts", "cores"])]
+    pub nodes: Option<u32>,
+    /// Instead of --nodes: the number of machines, each of which runs many nodes
+    #[arg(long, value_name = "H", value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
+    pub hosts: Option<u32>,
+    /// The cores of each host; with --hosts 1, those of this machine by default
+    #[arg(long, value_name = "C", requires = "hosts", value_parser = clap::value_parser!(u32).range(1..))]
+    pub cores: Option<u32>,
     /// The requests to measure with; by default the first request and those that share an argument with it
     #[arg(long, value_name = "FILE")]
     pub workload: Option<PathBuf>,
@@ -44,5 +51,5 @@ pub struct Scale {
     pub check: Effort,
 }
 
-/// Upper bound of `scale --nodes`, because `scale` runs all nodes on one machine.
+/// Upper bound of `scale --nodes` and `--hosts`, because `scale` runs all nodes on one machine.
 const MAX_NODES: i64 = 200;

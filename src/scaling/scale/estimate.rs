@@ -16,7 +16,7 @@ const RULE: f64 = 0.3;
 /// Cargo's builds gain little from more cores than this.
 const USEFUL_CORES: usize = 6;
 
-/// Prints the estimate, or that of the kept plan. Fails if no profile could lead to a plan.
+/// Prints the estimate, or that of the kept plan. Without hosts, fails if no profile could lead to a plan.
 pub fn plan(bench: &Bench<'_>, limits: &Limits, kept: Option<&(Plan, Derivation)>) -> Result<()> {
     let (original, subject) = (bench.original, bench.original.estimated(bench.sizes.clone()));
     let search = Search::new(&subject);
@@ -31,7 +31,8 @@ pub fn plan(bench: &Bench<'_>, limits: &Limits, kept: Option<&(Plan, Derivation)
         derivation.iter().for_each(|derivation| show(derivation, &found.prediction));
         return Ok(());
     }
-    if limits.nodes == Some(search.original().nodes) {
+    let has_hosts = bench.sizes.hosts.is_some();
+    if !has_hosts && limits.nodes == Some(search.original().nodes) {
         let message = format!(
             "no plan raises the throughput of `{}`: it uses all nodes already\n  help: pass a larger `--nodes`",
             original.base.name
@@ -39,7 +40,7 @@ pub fn plan(bench: &Bench<'_>, limits: &Limits, kept: Option<&(Plan, Derivation)
         return Err(Exit::Violation.error(message));
     }
     let offers = choose::offers(&search, limits, &found);
-    if !can_change(original, limits) {
+    if !has_hosts && !can_change(original, limits) {
         choose::explain_no_gain(original, &found, &offers);
         let message = format!(
             "no plan raises the throughput of `{}`: no rewrite's preconditions hold, so nothing is built\n  \

@@ -1,5 +1,6 @@
 //! The jobs of `scale` that need compiled protocols: profiling, comparing and measuring on this machine.
 
+use super::hosts;
 use super::manifest::Main;
 use super::package::Package;
 use super::program::Program;
@@ -21,8 +22,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// Settings that concern other machines, or files of the real deployment.
-const NOT_LOCAL: [&str; 8] =
-    ["name", "data_dir", "storage", "events_dir", "tls", "compatible", "traces", "monitor"];
+const NOT_LOCAL: [&str; 9] =
+    ["name", "data_dir", "storage", "events_dir", "tls", "compatible", "traces", "monitor", "workers"];
 
 /// The original with its workload.
 pub struct Bench<'a> {
@@ -101,19 +102,36 @@ impl Bench<'_> {
         }
     }
 
-    /// Measures the original, and the scaled protocol with the partitions of each prediction.
-    pub fn measure(&self, worker: &Worker, chosen: &Chosen, counts: &[Prediction]) -> Result<Gains> {
-        let scaled =
-            counts.iter().map(|count| self.local(&chosen.derivation, &resized(&chosen.found.plan, count)));
-        let all = std::iter::once(self.unchanged()).chain(scaled).collect();
+    /// Measures the original, whose prediction is `before`, and the scaled protocol with the partitions of each prediction.
+    pub fn measure(
+        &self,
+        worker: &Worker,
+        before: &Prediction,
+        chosen: &Chosen,
+        counts: &[Prediction],
+    ) -> Result<Gains> {
+        let scaled = counts.iter().map(|count| {
+            self.on_hosts(self.local(&chosen.derivation, &resized(&chosen.found.plan, count)), count)
+        });
+        let all = std::iter::once(self.on_hosts(self.unchanged(), before)).chain(scaled).collect();
         let job = |directory| Job::Measure(self.measuring(all, directory), self.clients);
         worker.run(job, |output| if let WorkerMessage::Measured(gains) = output { Some(gains) } else { None })
     }
 
     /// Estimates the failures that stop the original, and those that stop the plan's deployment.
-    pub fn outages(&self, worker: &Worker, chosen: &Chosen) -> Result<Vec<Outages>> {
-        let both = vec![self.unchanged(), self.local(&chosen.derivation, &chosen.found.plan)];
+    pub fn outages(&self, worker: &Worker, before: &Prediction, chosen: &Chosen) -> Result<Vec<Outages>> {
+        let scaled = self.local(&chosen.derivation, &chosen.found.plan);
+        let both =
+            vec![self.on_hosts(self.unchanged(), before), self.on_hosts(scaled, &chosen.found.prediction)];
         worker.outages(|directory| Availability { availability_of: self.measuring(both, directory) })
+    }
+
+    /// Lets the nodes of a deployment share the hosts of `--hosts`, if that is given.
+    pub fn on_hosts(&self, mut file: DeploymentFile, prediction: &Prediction) -> DeploymentFile {
+        if let Some(shared) = self.sizes.hosts {
+            hosts::share(&mut file, shared, prediction);
+        }
+        file
     }
 
     /// The durability that is measured.
@@ -140,6 +158,7 @@ impl Bench<'_> {
             deployments: deployments.into_iter().map(named).collect(),
             workload: self.workload.text().into(),
             directory,
+            hosts: self.sizes.hosts.map(|hosts| hosts.count as usize),
         }
     }
 
@@ -161,7 +180,7 @@ impl Bench<'_> {
         )
     }
 
-    /// A plan's deployment on this machine, with the workload's durability.
+    /// A plan's deployment on this machine, with the workload's durability and a process for each node.
     fn local(&self, derivation: &Derivation, plan: &Plan) -> DeploymentFile {
         let mut file =
             deployment::scaled(self.original.deployment.as_ref(), derivation, plan, Path::new("."));

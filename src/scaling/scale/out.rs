@@ -1,5 +1,6 @@
 //! The directory that `scale` writes: the scaled protocol, its plan and deployment, a crate that runs it, and the report.
 
+use super::hosts;
 use super::manifest::Main;
 use super::measure::{Bench, durability};
 use super::mirror;
@@ -13,6 +14,7 @@ use crate::generated::{checksum, has_written};
 use crate::scaling::rewrite::choose::Chosen;
 use crate::scaling::rewrite::deployment::{self, relative, resolved};
 use crate::scaling::rewrite::{put, read_plan};
+use anabranch::deploy::DeploymentFile;
 use anabranch_measure::workload_file::DURABILITIES;
 use anabranch_rewriter::plan::{self, Plan};
 use anyhow::Context;
@@ -88,7 +90,8 @@ impl Out {
         let (bench, chosen) = (report.bench, &report.scaled.chosen);
         let (out, Bench { original, package, .. }) = (&self.0, bench);
         let (name, plan) = (&chosen.derivation.protocol.name, &chosen.found.plan);
-        let text = self.deployment(bench, chosen);
+        let settings = self.deployment(bench, chosen);
+        let text = deployment::text(&settings, &chosen.derivation.protocol);
         let rules = original.scaled_file(&chosen.derivation, &chosen.checked, out);
         let scaled = Some((name.as_str(), rules.as_str()));
         self.write_crate(
@@ -127,8 +130,14 @@ impl Out {
             "{}: the deployment; the report says how it takes over the original's data",
             deployment_file.display()
         );
-        deployment::notes(original.deployment.as_ref()).iter().for_each(|note| println!("  {note}"));
+        deployment::notes(&settings).iter().for_each(|note| println!("  {note}"));
         println!("\nTo run it: cd {} && cargo run --release -- deploy {name}.toml", out.display());
+        if let Some(shared) = bench.sizes.hosts {
+            println!(
+                "To run it on other machines, first write its addresses: {}",
+                hosts::place_command(name, shared)
+            );
+        }
         Ok(())
     }
 
@@ -190,14 +199,14 @@ impl Out {
     }
 
     /// A workload may raise the durability of the deployment, but not lower it.
-    fn deployment(&self, bench: &Bench<'_>, chosen: &Chosen) -> String {
+    fn deployment(&self, bench: &Bench<'_>, chosen: &Chosen) -> DeploymentFile {
         let (derivation, plan) = (&chosen.derivation, &chosen.found.plan);
         let mut file = deployment::scaled(bench.original.deployment.as_ref(), derivation, plan, &self.0);
         if let Some(requested) = bench.workload.durability().filter(|_| durability(&file) == DURABILITIES[0])
         {
             file.set(&["durability"], requested);
         }
-        deployment::text(&file, &derivation.protocol)
+        bench.on_hosts(file, &chosen.found.prediction)
     }
 }
 

@@ -2,8 +2,8 @@
 
 mod dataflow;
 
-use super::Scaled;
 use super::measure::{Bench, partitions};
+use super::{Scaled, hosts};
 use crate::scaling::rewrite::choose::{self, Offer};
 use crate::scaling::rewrite::compare::assumptions;
 use anabranch_lang::ir::{Protocol, RoleId};
@@ -18,7 +18,7 @@ pub struct Report<'a> {
     pub scaled: &'a Scaled,
     pub mix: &'a [(String, u32)],
     pub offers: &'a [Offer],
-    /// The number of machines that the user has.
+    /// Without hosts, the number of machines that the user has.
     pub budget: u32,
 }
 
@@ -68,7 +68,10 @@ impl Report<'_> {
         ];
         page::lines(
             &format!("{}: best throughput relative to the original", self.protocol().name),
-            "nodes, each on its own machine",
+            &match self.bench.sizes.hosts {
+                Some(shared) => format!("nodes on {}", hosts::text(shared)),
+                None => "nodes, each on its own machine".into(),
+            },
             &lines,
         )
     }
@@ -77,18 +80,27 @@ impl Report<'_> {
         let (original, before, after) = (&self.bench.original.base, self.before(), self.after());
         let measured = &self.scaled.measured;
         let mut page = Page::new(&format!(
-            "`{}` on {} nodes: {:.1}× the throughput{}",
+            "`{}` on {}: {:.1}× the throughput{}",
             original.name,
-            after.nodes,
+            self.bench.sizes.hosts.map_or_else(|| format!("{} nodes", after.nodes), hosts::text),
             measured.gain(after),
             measured.load()
         ));
         page.paragraph(&workload(self.mix, self.bench));
-        page.list(false, after.verdict(before).into_iter().chain(measured.remarks()));
+        page.list(
+            false,
+            after
+                .verdict(before)
+                .into_iter()
+                .chain(measured.remarks())
+                .chain(hosts::too_few(&self.bench.sizes)),
+        );
         self.gain(&mut page);
         self.scaled.availability.write(&mut page);
         page.heading("CPU time by role");
-        page.paragraph("The busiest node of each role, in microseconds per operation of the whole deployment. The longest bar is the bottleneck.");
+        let busiest =
+            after.workers.map_or("node of each role", |_| "worker that runs each role, with all its nodes");
+        page.paragraph(&format!("The busiest {busiest}, in microseconds per operation of the whole deployment. The longest bar is the bottleneck."));
         page.picture(&page::bars(&[before, after].map(|gain| (gain.name.clone(), gain.bars())), "µs"));
         page.heading("Dataflow");
         page.picture(&dataflow::svg(original, before));
@@ -117,6 +129,7 @@ impl Report<'_> {
         let chosen = &self.scaled.chosen;
         page.heading("Steps");
         match chosen.derivation.steps.is_empty() {
+            true if self.bench.sizes.hosts.is_some() => page.paragraph("No rule changes: only the deployment differs."),
             true => page.paragraph("No rule changes: the protocol is already partitioned, and only the numbers of partitions differ."),
             false => page.list(true, chosen.derivation.steps.iter().map(|step| step.justification.title.clone())),
         }
@@ -175,6 +188,12 @@ impl Report<'_> {
             page.list(false, anabranch_rewriter::shard::consequences(p));
         }
         page.heading("Before you deploy");
+        if let Some(shared) = self.bench.sizes.hosts {
+            let command = hosts::place_command(&p.name, shared);
+            page.paragraph(&format!(
+                "The deployment has no addresses, so it runs on one machine. `{command}` writes them."
+            ));
+        }
         page.list(
             false,
             [
@@ -192,6 +211,21 @@ impl Report<'_> {
             offer.text() + &offer.assumptions.iter().map(|a| self.affected(a)).collect::<String>()
         };
         page.list(false, self.offers.iter().map(offer));
+        if let Some(shared) = self.bench.sizes.hosts {
+            let workers = self.after().workers.unwrap_or_default();
+            let bottleneck = choose::bottleneck(original, prediction);
+            page.paragraph(&format!(
+                "The nodes use {workers} of {} cores. Of single nodes, {bottleneck}.",
+                shared.workers()
+            ));
+            if prediction.roles[prediction.bottleneck].partitions.is_none() {
+                page.paragraph(
+                    "It is not partitioned. `anabranch explain` says this of the original's role:",
+                );
+                page.preformatted(&choose::obstacles(original, prediction));
+            }
+            return;
+        }
         let measured = &self.after().bottleneck().role;
         let mut prediction = prediction.clone();
         prediction.bottleneck =

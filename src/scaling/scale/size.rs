@@ -1,6 +1,6 @@
 //! Chooses the deployment's size from the measurement, and decides whether the plan pays.
 
-use anabranch_measure::gain::{METHOD, grouped};
+use anabranch_measure::gain::{AsRun, grouped, method};
 use anabranch_measure::{Gain, Gains};
 use anabranch_rewriter::plan::search::Prediction;
 
@@ -10,6 +10,8 @@ const LEAST_GAIN: f64 = 1.05;
 const CLEARLY_BETTER: f64 = 1.2;
 /// With `--clients`, the smallest deployment is chosen that has this share of the best gain.
 const AS_GOOD: f64 = 0.95;
+/// With this share of a core, the load generator limits the throughput.
+const SATURATED: f64 = 0.9;
 
 /// The sizes to measure: evenly spaced smaller deployments, followed by the planned one. Under a light load the
 /// smallest deployment that changes anything may be the best, so that is one of them if a load is given.
@@ -73,10 +75,31 @@ impl Measured {
             (!others.is_empty()).then(|| format!("Other sizes{}: {others}.", self.load())),
             self.is_resized()
                 .then(|| format!("More nodes gain no more, so the deployment gets {}.", self.result().nodes)),
-            Some(METHOD.into()),
+            Some(method(self.original.workers.is_some())),
+            self.as_run(),
             self.warning.clone(),
         ];
         remarks.into_iter().flatten().collect()
+    }
+
+    fn as_run(&self) -> Option<String> {
+        let (before, AsRun { gain, clients, throughput, load_generator }) =
+            (self.original.as_run?, self.result().as_run?);
+        Some(format!(
+            "As run on this machine, without slowing: {gain}, {} op/s with {} open requests against {} with {}. \
+             The load generator shares the cores, and used {:.0}% of one.",
+            grouped(throughput),
+            grouped(clients as f64),
+            grouped(before.throughput),
+            grouped(before.clients as f64),
+            100.0 * load_generator
+        ))
+    }
+
+    /// Whether the result gains, and is not slower than the original as run.
+    pub fn pays(&self) -> bool {
+        let is_slower = |run: AsRun| run.gain.value < 1.0 && run.load_generator < SATURATED;
+        self.gain(self.result()) >= LEAST_GAIN && !self.result().as_run.is_some_and(is_slower)
     }
 
     pub fn text(&self) -> String {
@@ -95,7 +118,7 @@ impl Measured {
             ),
             _ => format!("after the rewrite, `{}` limits the throughput", best.bottleneck().role),
         };
-        (self.gain(self.result()) < LEAST_GAIN).then(|| {
+        (!self.pays()).then(|| {
             format!(
                 "the best plan gains nothing{} when it is measured, so nothing is written\n  help: {help}",
                 self.load()
@@ -127,6 +150,8 @@ mod tests {
             Gain {
                 name: "p".into(),
                 nodes,
+                workers: None,
+                as_run: None,
                 gain: Spread { value: throughputs[1], ..Spread::default() },
                 curve: [200, 10_000].into_iter().zip(throughputs).map(load).collect(),
                 roles: vec![RoleTime { role: "server".into(), nodes, cpu_us: 1.0 }],
@@ -139,8 +164,13 @@ mod tests {
         };
         let why = Measured::new(gains.clone(), Some(200)).rejection().unwrap();
         assert!(why.contains("nothing with 200 open") && why.contains("6.00× with about 10,000"), "{why}");
-        let at_best = Measured::new(gains, None);
+        let mut at_best = Measured::new(gains, None);
         assert_eq!((at_best.result().nodes, at_best.rejection()), (20, None));
+        for (load_generator, pays) in [(0.3, false), (1.0, true)] {
+            let gain = Spread { value: 0.8, ..Spread::default() };
+            at_best.sizes[1].as_run = Some(AsRun { gain, clients: 64, throughput: 1.0, load_generator });
+            assert_eq!(at_best.pays(), pays);
+        }
     }
 
     #[test]
