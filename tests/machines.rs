@@ -15,7 +15,7 @@
 //! - a node exits although its machine had no fault,
 //! - not all nodes are ready again after the last fault.
 //!
-//! [`groups`] does the same for scaled protocols, with a machine for each node.
+//! [`groups`] does the same for scaled protocols, with a machine for each node, and for whole hosts with workers.
 //!
 //! The test needs root, `nft`, `mkfs.ext4` and `fsfreeze`, and is skipped without them. It cleans up after itself.
 
@@ -29,6 +29,8 @@ mod kv;
 mod network;
 #[path = "../runtime/tests/support/soak.rs"]
 mod soak;
+#[path = "machines/writes.rs"]
+mod writes;
 /// The output of `cargo demo`.
 #[path = "machines/written.rs"]
 mod written;
@@ -129,6 +131,8 @@ struct Shared {
     /// The time after which no new fault starts, in milliseconds.
     until: AtomicU64,
     answered: AtomicU64,
+    /// The number of acknowledged [`writes`].
+    written: AtomicU64,
     /// The time until which more than one machine counts as faulty, in milliseconds.
     faulty_until: AtomicU64,
     wrong: Mutex<Vec<String>>,
@@ -141,6 +145,7 @@ impl Shared {
             over: AtomicBool::new(false),
             until: AtomicU64::new(0),
             answered: AtomicU64::new(0),
+            written: AtomicU64::new(0),
             faulty_until: AtomicU64::new(0),
             wrong: Mutex::new(Vec::new()),
         })

@@ -1,21 +1,26 @@
-//! Scaled protocols with TLS, each node in its own network namespace under a loop that only restarts it. Under load,
-//! single members of groups that share fate are killed, paused and partitioned.
+//! Scaled protocols with TLS, each process in its own network namespace under a loop that only restarts it. Under load,
+//! single members of groups that share fate are killed, paused and partitioned. Sharded MultiPaxos runs on three hosts
+//! with two workers each. Those hosts are also restarted gracefully, and killed all at once.
 //!
 //! ```text
 //! cargo test --test machines -- --faults 201 --seed 7
 //! cargo test --test machines -- --faults 21 --protocol two_pc_scaled --partitions 5 --fault kill
+//! cargo test --test machines -- --faults 100 --protocol multi_paxos_sharded
 //! ```
 //!
-//! The run fails if a history is wrong, if a node exits by itself, if the deployment does not serve after a fault, or
-//! if MultiPaxos does not serve during one. `--durability speculative` changes the deployments' durability.
+//! The run fails if a history is wrong, if an acknowledged write is lost, if a node exits by itself, if the deployment
+//! does not serve after a fault, or if MultiPaxos does not serve during the fault of one machine.
+//! `--durability speculative` changes the durability of the deployments without shards.
 
-use crate::{Shared, commits, kv, must, network, option, program, sh, written};
+use crate::{Shared, commits, kv, must, network, option, program, sh, writes, written};
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol, fate_groups};
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, NodeProcess};
 use anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled;
+use anabranch_protocols::multi_paxos::multi_paxos_sharded::multi_paxos_sharded;
 use anabranch_protocols::two_pc::two_pc_scaled::two_pc_scaled;
 use anabranch_verifier::random::Rng;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -24,7 +29,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-const FAULTS: [&str; 3] = ["kill", "pause", "partition"];
+/// The last two are only for hosts with workers.
+const FAULTS: [&str; 5] = ["kill", "pause", "partition", "restart", "kill-all"];
 /// The durations of faults. The last one outlasts the timeout of a silent connection.
 const LENGTHS_MS: [u64; 6] = [0, 100, 300, 300, 1500, 6000];
 
@@ -35,6 +41,8 @@ struct Case {
     instances: &'static [u32],
     /// Whether it is MultiPaxos, and not two-phase commit.
     is_replicated: bool,
+    /// Whether each instance number has a host with two workers. Otherwise each node has a machine.
+    has_workers: bool,
 }
 
 fn number(name: &str, default: u64) -> u64 {
@@ -46,8 +54,14 @@ pub fn test() {
         assert!(option("--faults").is_none(), "this machine cannot do it: {missing}");
         return eprintln!("SKIPPED: it takes root, `ip`, `nft` and `nsenter`: {missing}");
     }
-    let commit =
-        |name, protocol, program| Case { name, protocol, program, instances: &[1, 3], is_replicated: false };
+    let commit = |name, protocol, program| Case {
+        name,
+        protocol,
+        program,
+        instances: &[1, 3],
+        is_replicated: false,
+        has_workers: false,
+    };
     let mut cases = vec![
         commit("two_pc_scaled", two_pc_scaled::protocol(), program()),
         commit("written", written::two_pc_scaled::protocol(), std::env::current_exe().expect("this program")),
@@ -57,11 +71,23 @@ pub fn test() {
             program: program(),
             instances: &[2, 3, 3],
             is_replicated: true,
+            has_workers: false,
+        },
+        Case {
+            name: "multi_paxos_sharded",
+            protocol: multi_paxos_sharded::protocol(),
+            program: program(),
+            instances: &[3, 3, 3],
+            is_replicated: true,
+            has_workers: true,
         },
     ];
     cases.retain(|case| option("--protocol").is_none_or(|name| name == case.name));
-    assert!(!cases.is_empty(), "--protocol wants two_pc_scaled, written or multi_paxos_scaled");
-    let faults = number("--faults", 18).div_ceil(cases.len() as u64);
+    assert!(
+        !cases.is_empty(),
+        "--protocol wants two_pc_scaled, written, multi_paxos_scaled or multi_paxos_sharded"
+    );
+    let faults = number("--faults", 6 * cases.len() as u64).div_ceil(cases.len() as u64);
     for (index, case) in cases.iter().enumerate() {
         let mut cluster = Cluster::new(case, index);
         cluster.run(faults as usize, number("--seed", 1) + index as u64);
@@ -72,14 +98,15 @@ pub fn test() {
     }
 }
 
-/// A network namespace with one node.
+/// A network namespace with one process.
 struct Machine {
     name: String,
+    nodes: Vec<NodeIndex>,
     net: String,
     address: String,
     command: Command,
     process: Option<Child>,
-    /// Whether the node is prevented from restarting.
+    /// Whether the process is prevented from restarting.
     is_off: bool,
 }
 
@@ -101,13 +128,31 @@ impl Machine {
         }
     }
 
+    /// Waits for the process to exit after SIGTERM.
+    fn expect_graceful_exit(&mut self) {
+        let deadline = Instant::now() + Duration::from_secs(90);
+        while let Some(process) = &mut self.process {
+            if let Some(status) = process.try_wait().expect("a child") {
+                assert!(status.success(), "{} does not stop gracefully: {status}", self.name);
+                self.process = None;
+            }
+            assert!(Instant::now() < deadline, "{} does not stop", self.name);
+            sleep(Duration::from_millis(20));
+        }
+    }
+
     fn set_fault(&mut self, fault: &str, is_on: bool) {
         let signal = |name: &str| {
             self.process.iter().for_each(|process| _ = must(&format!("kill -{name} {}", process.id())))
         };
         match (fault, is_on) {
-            ("kill", _) => {
+            ("kill" | "kill-all", _) => {
                 self.kill();
+                self.is_off = is_on;
+            }
+            ("restart", _) => {
+                signal("TERM");
+                self.expect_graceful_exit();
                 self.is_off = is_on;
             }
             ("pause", true) => signal("STOP"),
@@ -126,6 +171,9 @@ struct Cluster<'a> {
     deployment: Deployment,
     machines: Vec<Machine>,
     shared: Arc<Shared>,
+    /// With workers: the incarnation of each node in each process, and the most snapshots that one of them has taken.
+    incarnations: BTreeMap<(u32, NodeIndex), u64>,
+    snapshots: u64,
 }
 
 impl<'a> Cluster<'a> {
@@ -139,16 +187,20 @@ impl<'a> Cluster<'a> {
         must(&format!("{} certify {at}/d.toml", case.program.display()));
         let deployment = Deployment::load(&file, case.protocol).expect("as written");
         // From here on `drop` removes whatever exists.
-        let mut cluster =
-            Cluster { case, dir, bridge, deployment, machines: Vec::new(), shared: Shared::new() };
+        let mut cluster = Cluster {
+            case,
+            dir,
+            bridge,
+            deployment,
+            machines: Vec::new(),
+            shared: Shared::new(),
+            incarnations: BTreeMap::new(),
+            snapshots: 0,
+        };
         network::add_bridge(&cluster.bridge, &subnet);
-        for node in 0..cluster.deployment.layout().nodes() {
-            let name = cluster.deployment.node_name(NodeIndex(node));
-            let (net, address) = (format!("{}-{node}", cluster.bridge), format!("{subnet}.{}", node + 1));
-            must(&format!(
-                "cd {at}; mkdir {name}; cp --parents d.toml tls/authority.pem tls/{name}.pem {name}"
-            ));
-            must(&format!("{} init {at}/{name}/d.toml {name}", cluster.case.program.display()));
+        for (i, process) in cluster.deployment.processes(case.protocol).into_iter().enumerate() {
+            let (nodes, NodeProcess { name, .. }) = (process.nodes(), process);
+            let (net, address) = (format!("{}-{i}", cluster.bridge), format!("{subnet}.{}", i + 1));
             let mut command = Command::new("nsenter");
             command.arg(format!("--net=/run/netns/{net}")).arg(&case.program).args([
                 "node",
@@ -158,6 +210,7 @@ impl<'a> Cluster<'a> {
             command.stderr(File::create(format!("{at}/{name}.log")).expect("a log file"));
             let machine = cluster.machines.push_mut(Machine {
                 name,
+                nodes,
                 net,
                 address,
                 command,
@@ -166,40 +219,74 @@ impl<'a> Cluster<'a> {
             });
             network::add_machine(&machine.net, &cluster.bridge, &machine.address);
         }
+        // `init` asks the other nodes, and would wait for machines that do not exist yet.
+        for Machine { name, nodes, .. } in &cluster.machines {
+            let nodes = Vec::from_iter(nodes.iter().map(|&node| cluster.deployment.node_name(node)));
+            let certificates = Vec::from_iter(nodes.iter().map(|node| format!("tls/{node}.pem"))).join(" ");
+            must(&format!(
+                "cd {at}; mkdir {name}; cp --parents d.toml tls/authority.pem {certificates} {name}"
+            ));
+            must(&format!("{} init {at}/{name}/d.toml {}", case.program.display(), nodes.join(" ")));
+        }
         cluster
     }
 
     fn run(&mut self, faults: usize, seed: u64) {
-        println!("{}: {} nodes, {faults} faults, seed {seed}", self.case.name, self.machines.len());
-        self.wait_ready(&Vec::from_iter((0..self.machines.len() as u32).map(NodeIndex)));
+        println!("{}: {} machines, {faults} faults, seed {seed}", self.case.name, self.machines.len());
+        let all = Vec::from_iter((0..self.deployment.layout().nodes()).map(NodeIndex));
+        self.wait_ready(&all);
         let (protocol, deployment, shared) =
             (self.case.protocol, self.deployment.clone(), self.shared.clone());
         let load = if self.case.is_replicated { kv::load } else { commits::load };
         let clients = spawn(move || load(protocol, &deployment, &shared, seed));
+        let (has_workers, deployment, shared) =
+            (self.case.has_workers, self.deployment.clone(), self.shared.clone());
+        let writers = has_workers.then(|| spawn(move || writes::load(&deployment, &shared)));
         self.wait_served("it does not serve");
-        let groups = fate_groups(protocol.role_infos, &self.deployment.layout());
+        let (groups, kinds) = match has_workers {
+            true => (vec![all], &FAULTS[..]),
+            false => (fate_groups(protocol.role_infos, &self.deployment.layout()), &FAULTS[..3]),
+        };
         let (mut rng, mut recoveries) = (Rng::part(seed, 1000), Vec::new());
         for turn in 0..faults {
-            let fault = option("--fault").unwrap_or(FAULTS[turn % FAULTS.len()].into());
+            let fault = option("--fault").unwrap_or(kinds[turn % kinds.len()].into());
             let group = rng.pick(&groups);
-            let (node, length) = (rng.pick(group).0 as usize, *rng.pick(&LENGTHS_MS));
-            self.shared.log(&format!("{fault} {} for {length} ms", self.machines[node].name));
-            self.machines[node].set_fault(&fault, true);
+            let node = *rng.pick(group);
+            // With workers, 30 turns give each fault each length, and the first partition is the longest.
+            let length =
+                if has_workers { LENGTHS_MS[(turn + 3) % LENGTHS_MS.len()] } else { *rng.pick(&LENGTHS_MS) };
+            let is_total = fault == "kill-all";
+            let is_hit = |machine: &&mut Machine| is_total || machine.nodes.contains(&node);
+            let names =
+                Vec::from_iter(self.machines.iter_mut().filter(is_hit).map(|machine| machine.name.clone()));
+            self.shared.log(&format!("{fault} {} for {length} ms", names.join(", ")));
+            if is_total {
+                self.shared.faulty_until.store(u64::MAX, Relaxed);
+                // Signal all processes before waiting for any.
+                for process in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
+                    process.kill().expect("a child");
+                }
+            }
+            self.machines.iter_mut().filter(is_hit).for_each(|machine| machine.set_fault(&fault, true));
             self.pass(length);
-            if self.case.is_replicated && length > 1000 {
+            if self.case.is_replicated && length > 1000 && !is_total {
                 self.wait_served("it does not serve during the fault");
             }
-            self.machines[node].set_fault(&fault, false);
+            self.machines.iter_mut().filter(is_hit).for_each(|machine| machine.set_fault(&fault, false));
             let healed = Instant::now();
             // A restarted member is ready only once the whole group has reset.
-            self.wait_ready(&[NodeIndex(node as u32)]);
+            self.wait_ready(&[node]);
             self.wait_served("it does not serve after the fault");
             recoveries.extend((fault == "kill").then(|| healed.elapsed().as_millis()));
             self.wait_ready(group);
+            self.shared.faulty_until.store(0, Relaxed);
             self.pass(rng.below(300) as u64);
         }
         self.shared.over.store(true, Relaxed);
-        println!("{}", clients.join().expect("the clients failed, see above"));
+        for clients in writers.into_iter().chain([clients]) {
+            println!("{}", clients.join().expect("the clients failed, see above"));
+        }
+        assert!(!has_workers || faults < FAULTS.len() || self.snapshots > 0, "no node has taken a snapshot");
         recoveries.sort_unstable();
         if let Some((median, longest)) = recoveries.get(recoveries.len() / 2).zip(recoveries.last()) {
             println!(
@@ -231,12 +318,30 @@ impl<'a> Cluster<'a> {
             let stats = |node| Control::connect(cluster.case.protocol, &cluster.deployment, node)?.stats();
             nodes.iter().all(|&node| stats(node).is_ok_and(|stats| stats.ready))
         });
+        if self.case.has_workers {
+            nodes.iter().for_each(|&node| self.check_incarnation(node));
+        }
+    }
+
+    /// A host's process restarts a node that exits, so only the node's incarnation shows the exit.
+    fn check_incarnation(&mut self, node: NodeIndex) {
+        let control = Control::connect(self.case.protocol, &self.deployment, node);
+        let stats = control.and_then(|mut control| control.stats()).expect("the node is ready");
+        self.snapshots = self.snapshots.max(stats.counters.snapshots);
+        let earlier = self.incarnations.insert((stats.pid, node), stats.incarnation);
+        if earlier.is_some_and(|earlier| earlier != stats.incarnation) {
+            self.shared.wrong(format!("{} exited by itself", stats.node));
+        }
     }
 
     /// Waits for more successful requests than can have been in flight.
     fn wait_served(&mut self, otherwise: &str) {
-        let enough = self.shared.answered.load(Relaxed) + 2 * crate::CLIENTS as u64;
-        self.wait(otherwise, |cluster| cluster.shared.answered.load(Relaxed) >= enough);
+        let counts = |shared: &Shared| [&shared.answered, &shared.written].map(|count| count.load(Relaxed));
+        let enough = counts(&self.shared).map(|count| count + 2 * crate::CLIENTS as u64);
+        self.wait(otherwise, |cluster| {
+            let [answered, written] = counts(&cluster.shared);
+            answered >= enough[0] && (written >= enough[1] || !cluster.case.has_workers)
+        });
     }
 }
 
@@ -251,16 +356,25 @@ impl Drop for Cluster<'_> {
 }
 
 fn deployment_file(case: &Case, subnet: &str, dir: &str) -> String {
-    let (name, durability) = (case.protocol.name, option("--durability").unwrap_or("group-commit".into()));
+    let durability = option("--durability").filter(|_| !case.protocol.is_sharded);
+    let (name, durability) = (case.protocol.name, durability.unwrap_or("group-commit".into()));
     let mut text = format!(
         "protocol = '{name}'\ndurability = '{durability}'\ntls = 'tls'\nevents_dir = '{dir}/events'\n"
     );
+    if case.has_workers {
+        text += "workers = 2\nparams.keep = 500\nlimits.snapshot_bytes = 4096\n";
+    }
     let mut addresses = (1..).map(|host| format!("{subnet}.{host}:7000"));
     for (role, info) in
         Deployment::local(case.protocol, case.instances).roles.iter().zip(case.protocol.role_infos)
     {
-        let partitions = if info.partitioned { number("--partitions", 2) as u32 } else { 1 };
-        let own = Vec::from_iter(addresses.by_ref().take((role.instances * partitions) as usize));
+        let partitions = number("--partitions", if case.has_workers { 4 } else { 2 }) as u32;
+        let partitions = if info.partitioned { partitions } else { 1 };
+        let address = |node: u32| match case.has_workers {
+            true => format!("{subnet}.{}:{}", 1 + node / partitions, 7000 + node % partitions % 2),
+            false => addresses.next().expect("they do not end"),
+        };
+        let own = Vec::from_iter((0..role.instances * partitions).map(address));
         text += &format!("[roles.{}]\npartitions = {partitions}\naddresses = {own:?}\n", role.name);
         text.extend(info.whole.is_none().then(|| format!("instances = {}\n", role.instances)));
     }
