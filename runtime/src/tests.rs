@@ -12,6 +12,7 @@ mod power;
 mod speculation;
 #[cfg(feature = "tls")]
 mod tls;
+mod workers;
 
 /// Starts a node on a worker of its own, with its own view of the addresses.
 fn start_alone(

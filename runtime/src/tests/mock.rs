@@ -36,6 +36,10 @@ pub trait Behaviour: Clone + Send + Sync + 'static {
     fn snapshot(&self) -> Vec<u8> {
         Vec::new()
     }
+    /// Zero or many, so that tests cover both ways of taking a snapshot.
+    fn durable_rows(&self) -> usize {
+        self.snapshot().len() % 16 * 1000
+    }
     fn restore(&mut self, _snapshot: &[u8]) {}
 }
 
@@ -260,9 +264,8 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn snapshot(&self, put: &mut dyn FnMut(&[u8])) {
         put(&self.behaviour.snapshot());
     }
-    /// Zero or many, so that tests cover both ways of taking a snapshot.
     fn durable_rows(&self) -> usize {
-        self.behaviour.snapshot().len() % 16 * 1000
+        self.behaviour.durable_rows()
     }
     fn restore(&mut self, snapshot: anabranch_core::wal::SnapshotChunks) -> Result<(), WireError> {
         self.behaviour.restore(&snapshot.whole());
@@ -341,7 +344,7 @@ impl Behaviour for Relay {
 
 /// Durably stores each request's number, then responds. The arguments are the number, once or repeated.
 #[derive(Clone, Default)]
-pub struct Keeper(BTreeSet<u64>);
+pub struct Keeper(pub BTreeSet<u64>);
 
 impl Behaviour for Keeper {
     fn request(&mut self, cx: &mut Cx<'_>, req: Req, args: &[u8]) {
