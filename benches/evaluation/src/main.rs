@@ -13,6 +13,7 @@ mod progress;
 mod rewrites;
 mod services;
 mod setup;
+mod workers;
 
 use anyhow::{Result, anyhow};
 use clap::error::ErrorKind;
@@ -77,6 +78,9 @@ fn parts() -> Vec<Part> {
     }
     parts.extend([
         Part::new("sharded", "kv", peers::kv_shards::run),
+        Part::new("workers", "shards", workers::shards),
+        Part::new("workers", "partitions", workers::partitions),
+        Part::new("workers", "idle", workers::idle),
         Part::new("durability", "two_pc", durability::two_pc),
         Part::new("durability", "chain", durability::chain),
         Part::new("failover", "multi_paxos", failover::run),

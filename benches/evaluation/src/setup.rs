@@ -73,8 +73,8 @@ impl Pair {
 /// A deployment that is ready to start.
 pub struct Setup {
     pub label: String,
-    protocol: &'static dyn Protocol,
-    deployment: Deployment,
+    pub protocol: &'static dyn Protocol,
+    pub deployment: Deployment,
     workload: String,
 }
 
@@ -99,7 +99,7 @@ impl Setup {
         Ok(file.workload(self.protocol, &self.deployment.layout())?)
     }
 
-    /// Starts a process for each node, and loads the keys. They stop when the result is dropped, or when this process exits.
+    /// Starts the nodes' processes, and loads the keys. They stop when the result is dropped, or when this process exits.
     pub fn launch(&self) -> Result<Deployed> {
         let options = LaunchOptions::this_program(&[NODE])?;
         let mut deployed = Deployed::launch_with(
