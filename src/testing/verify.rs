@@ -78,7 +78,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             "a sharded protocol cannot use speculative durability\n  help: leave out `--speculative`",
         ));
     }
-    let (layout, params, deployed) = scope(args, protocol, rules)?;
+    let (layout, params, deployed, workers) = scope(args, protocol, rules)?;
     let faults = Faults::parse(&args.faults).or_usage()?;
     if let Some(name) = args.may_wait.iter().find(|name| protocol.requests.iter().all(|r| r.name != *name)) {
         return Err(usage(format!("--may-wait: `{}` has no request `{name}`", protocol.name)));
@@ -112,6 +112,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
             faults,
             speculates: args.speculative || deployed.is_some(),
             deployed,
+            workers: args.workers.unwrap_or(workers),
             ..Shape::default()
         },
         ..Options::default()

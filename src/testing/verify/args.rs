@@ -24,6 +24,11 @@ pub struct Verify {
     /// Use speculative durability: nodes send messages to each other before their WAL is fsynced
     #[arg(long, conflicts_with_all = ["exhaustive", "against"])]
     pub speculative: bool,
+    /// Spread the nodes over N workers, whose nodes share connections and a journal, and crash together
+    ///
+    /// The default is the number of workers in --deployment. With 0, each node runs alone.
+    #[arg(long, value_name = "N", conflicts_with_all = ["exhaustive", "against"])]
+    pub workers: Option<u32>,
     /// Deployment file with node counts, params and speculation settings
     ///
     /// The default is three instances of each role. A role that takes requests gets one, unless its instances send to

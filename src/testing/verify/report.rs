@@ -6,7 +6,7 @@ use anabranch::core::node::Protocol;
 use anabranch_verifier::sim::campaign::{Failure, Progress, Report};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::pace::longest_timer;
-use anabranch_verifier::sim::{Tester, UntriedKind};
+use anabranch_verifier::sim::{Tester, UntriedKind, WorkerCounts};
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -105,7 +105,7 @@ pub(super) fn to_json(protocol: &dyn Protocol, report: &Report, saved: Option<&P
             "file": saved.map(|path| path.display().to_string()),
         })
     });
-    json!({
+    let mut all = json!({
         "protocol": protocol.name,
         "verdict": match () {
             () if report.failure.is_some() => "violated",
@@ -128,5 +128,9 @@ pub(super) fn to_json(protocol: &dyn Protocol, report: &Report, saved: Option<&P
         "elapsed_s": report.elapsed.as_secs_f64(),
         "messages_per_s": report.rate(),
         "failure": failure,
-    })
+    });
+    if report.workers != WorkerCounts::default() {
+        all["workers"] = json!(report.workers);
+    }
+    all
 }

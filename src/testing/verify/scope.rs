@@ -11,8 +11,9 @@ use anabranch_verifier::equivalence::scopes::timers;
 use anabranch_verifier::model::system::rules_of;
 use std::collections::BTreeMap;
 
-/// The layout, the params, and the [speculation settings](Shape::deployed) of the deployment file, if it has any.
-pub(super) type Setting = (Layout, BTreeMap<String, Value>, Option<(u64, bool)>);
+/// The layout, the params, the [speculation settings](Shape::deployed) of the deployment file, if it has any, and its
+/// number of workers.
+pub(super) type Setting = (Layout, BTreeMap<String, Value>, Option<(u64, bool)>, u32);
 
 pub(super) fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Result<Setting> {
     if let Some(path) = &args.deployment {
@@ -21,8 +22,10 @@ pub(super) fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rule
         let roles =
             (0..layout.roles.len().min(63) as u16).filter(|role| !speculates[layout.first(*role) as usize]);
         let deployed = (roles.map(|role| 1 << role).sum(), deployment.syncs.cut_off.is_some());
+        let processes = deployment.workers.iter().flat_map(|_| deployment.processes(protocol));
+        let workers: u32 = processes.map(|process| process.workers.len() as u32).sum();
         let params = params(args, &[protocol], deployment.params)?;
-        return Ok(((*layout).clone(), params, speculates.contains(&true).then_some(deployed)));
+        return Ok(((*layout).clone(), params, speculates.contains(&true).then_some(deployed), workers));
     }
     let params = params(args, &[protocol], BTreeMap::new())?;
     let mut layout = usual_layout(protocol, &instances(rules, args)?, &params);
@@ -50,7 +53,7 @@ pub(super) fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rule
             layout = one;
         }
     }
-    Ok((layout, params, None))
+    Ok((layout, params, None, 0))
 }
 
 /// Adds the values of `--param` to `all`. Fails if a param has neither a value nor a default.

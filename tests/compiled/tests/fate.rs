@@ -5,7 +5,7 @@ use anabranch_verifier::sim::campaign::{Options, must_pass};
 use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
 
-fn scaled() -> Result<Tester, Vec<String>> {
+pub fn scaled() -> Result<Tester, Vec<String>> {
     let protocol = anabranch_protocols::two_pc::two_pc_scaled::two_pc_scaled::protocol();
     let mut layout = Layout::of(&[1, 2, 1]);
     (layout.roles[0].partitions, layout.roles[2].partitions) = (2, 2);

@@ -16,5 +16,6 @@ mod sim;
 mod sources;
 mod speculation;
 mod storage;
+mod workers;
 
 use anabranch_allocator as _;

@@ -10,7 +10,7 @@ use super::plan::{Plan, Shape};
 use super::shrink::{Shrunk, shrink};
 use super::tester::Tester;
 use super::workload::Workload;
-use super::{Coverage, End, Outcome, Untried, UntriedKind, Violation};
+use super::{Coverage, End, Outcome, Untried, UntriedKind, Violation, WorkerCounts};
 use crate::routing::place_name;
 use anabranch_lang::ir::PropertyKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,6 +163,11 @@ impl fmt::Display for Failure {
         if self.plan.vary.speculates && !plan.vary.speculates {
             write!(f, "\nthe violation also occurs without speculation: the shrunk run uses group commit")?;
         }
+        if plan.workers > 0 {
+            write!(f, "\nnodes share workers, so a fault may also hit the other nodes of a worker")?;
+        } else if self.plan.workers > 0 {
+            write!(f, "\nthe violation also occurs without workers: the shrunk run has none")?;
+        }
         let name = |place: &u32| place_name(self.roles, &plan.layout, *place);
         plan.faults.iter().try_for_each(|fault| write!(f, "\n  {}", fault.describe(&name)))?;
         if self.shrunk.as_ref().is_some_and(|shrunk| shrunk.faults.0.contains_key(&Kind::Call)) {
@@ -195,6 +200,8 @@ pub struct Report {
     pub undone: u64,
     /// Under speculative durability, the number of times that a node was fenced.
     pub cut_off: u64,
+    /// What happened on workers.
+    pub workers: WorkerCounts,
     /// Virtual time of all runs, in microseconds.
     pub span_us: u64,
     /// Requests by outcome: answered, failed, unknown.
@@ -247,6 +254,7 @@ impl Report {
         self.undone += outcome.undone;
         self.refused += outcome.refused;
         self.cut_off += outcome.cut_off;
+        self.workers.merge(outcome.workers);
         self.span_us += outcome.span_us;
         let mut answered = 0;
         for call in &outcome.calls {
@@ -283,6 +291,7 @@ impl Report {
         self.undone += other.undone;
         self.refused += other.refused;
         self.cut_off += other.cut_off;
+        self.workers.merge(other.workers);
         self.span_us += other.span_us;
         (0..3).for_each(|i| self.requests[i] += other.requests[i]);
         self.answered.merge(other.answered);
@@ -317,6 +326,9 @@ impl fmt::Display for Report {
                 "speculation: nodes rolled back {} times, and were fenced {} times",
                 self.undone, self.cut_off
             )?;
+        }
+        if self.workers != WorkerCounts::default() {
+            writeln!(f, "workers: {}", self.workers)?;
         }
         writeln!(f, "in each run: {} requests answered; {} faults", self.answered, self.fault_counts)?;
         write!(f, "{:.1} s, {:.0} messages/s", self.elapsed.as_secs_f64(), self.rate())

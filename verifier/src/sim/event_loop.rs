@@ -1,5 +1,6 @@
 //! The state of one simulated run (nodes, clients, virtual time) and its event loop.
 
+use super::channels::Writes;
 use super::client::Client;
 use super::copies::Copies;
 use super::faults::{Fault, FaultKind, Kind, Point};
@@ -10,6 +11,7 @@ use super::plan::Plan;
 use super::shadow::Shadow;
 use super::shapes::Shapes;
 use super::tracer::Tracer;
+use super::workers::{Worker, placement};
 use super::{Coverage, Outcome, Violation};
 use crate::engine::Row;
 use crate::workload::Pool;
@@ -29,6 +31,7 @@ pub(super) enum Event {
     Arrive { link: u32, side: u8, epoch: u32 },
     Round { node: u32, crash_count: u32 },
     Flushed { node: u32, crash_count: u32 },
+    Journaled { worker: u32, crash_count: u32 },
     Late { node: u32, crash_count: u32, from: u32, bytes: Vec<u8> },
     Held { node: u32, crash_count: u32, from: u32, bytes: Vec<u8> },
     Answer { node: u32, crash_count: u32, call: u64, bytes: Vec<u8> },
@@ -95,6 +98,10 @@ pub(super) struct World<'a> {
     pub number: u64,
     pub names: Arc<[String]>,
     pub(crate) homes: Vec<Home>,
+    /// The worker of each node, as an index into `workers`.
+    pub(super) placement: Vec<u32>,
+    pub(super) workers: Vec<Worker>,
+    pub(super) channel_writes: Writes,
     pub clients: Vec<Client>,
     /// For each client: its latest call, and the request numbers under which nodes received it and did not redirect it.
     pub taken: Vec<(u64, Vec<u64>)>,
@@ -147,12 +154,20 @@ impl<'a> World<'a> {
         let places = nodes + plan.clients.len() as u32;
         let mut links = Vec::new();
         let mut link_at = vec![u32::MAX; (places * places) as usize];
+        let placement = placement(plan);
         for high in 0..places {
             for low in 0..high.min(nodes) {
                 let role = plan.layout.position(NodeIndex(low)).expect("a node of the layout").role;
                 if high < nodes || shapes.meets_clients(role) {
-                    let number = links.len() as u32;
-                    links.push(Link::new(plan.seed, low, high, number, plan.vary.uneven));
+                    // The nodes of two workers share the link of their first nodes.
+                    let firsts = placement.get(high as usize).map(|&first| (placement[low as usize], first));
+                    let (a, b) = firsts.map_or((low, high), |(a, b)| (a.min(b), a.max(b)));
+                    let shared = &mut link_at[(a * places + b) as usize];
+                    if *shared == u32::MAX {
+                        *shared = links.len() as u32;
+                        links.push(Link::new(plan.seed, a, b, *shared, plan.vary.uneven));
+                    }
+                    let number = *shared;
                     link_at[(low * places + high) as usize] = number;
                     link_at[(high * places + low) as usize] = number;
                 }
@@ -168,6 +183,9 @@ impl<'a> World<'a> {
             heap: BinaryHeap::with_capacity(256),
             number: 0,
             homes: (0..nodes).map(|n| Home::new(plan.seed, n)).collect(),
+            placement,
+            workers: (0..nodes).map(|_| Worker::default()).collect(),
+            channel_writes: Writes::default(),
             clients: (0..plan.clients.len() as u32).map(client).collect(),
             names: names.clone(),
             taken: vec![(0, Vec::new()); plan.clients.len()],
@@ -338,6 +356,7 @@ impl<'a> World<'a> {
                     self.flushed(node);
                 }
             }
+            Event::Journaled { worker, crash_count } => self.journaled(worker, crash_count),
             Event::Late { node, crash_count, from, bytes } => {
                 if self.homes[node as usize].crash_count == crash_count {
                     self.late(node, from, &bytes);
@@ -355,6 +374,10 @@ impl<'a> World<'a> {
                 }
             }
             Event::Restart { node } => {
+                let up_us = self.workers[self.worker(node) as usize].up_us;
+                if self.now_us < up_us {
+                    return self.schedule(up_us, Event::Restart { node });
+                }
                 self.down -= 1;
                 if !self.settled {
                     self.checks.back_us = self.now_us;
@@ -400,6 +423,7 @@ impl<'a> World<'a> {
             FaultKind::Crash { node, point, power, down_us } => self.doom(node, point, power, down_us),
             FaultKind::Replace { node, down_us } => self.replace(node, down_us),
             FaultKind::Partition { from, to, both, broken, .. } => {
+                let Some([from, to]) = self.whole_workers(&from, &to) else { return };
                 self.trace_cut(index, &from, &to, both);
                 self.cuts.push(Cut { index, from: from.clone(), to: to.clone(), both, has_blocked: false });
                 self.cut(&from, &to, both, broken);
@@ -429,8 +453,8 @@ impl<'a> World<'a> {
             }
             FaultKind::Delay { from, to, by_us, for_us } => {
                 if let Some(link) = self.link_of(from, to) {
-                    let direction = &mut self.links[link as usize].directions[usize::from(from > to)];
-                    direction.lag = Some((until + for_us, by_us));
+                    let side = self.side_towards(from, to);
+                    self.links[link as usize].directions[side].lag = Some((until + for_us, by_us));
                 }
             }
             FaultKind::Skew { node, by_ms, rate } => {

@@ -32,6 +32,9 @@ pub struct Counterexample {
     pub description: String,
     /// By role: instances and partitions.
     pub layout: BTreeMap<String, [u32; 2]>,
+    /// The number of workers that the nodes share, if they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workers: Option<u32>,
     /// Parameters that differ from their defaults.
     #[serde(default)]
     pub params: BTreeMap<String, String>,
@@ -149,6 +152,7 @@ impl Counterexample {
             property: violation.property.clone(),
             description: violation.text.clone(),
             layout: sizes.map(|(name, r)| (name.to_string(), [r.instances, r.partitions])).collect(),
+            workers: (plan.workers > 0).then_some(plan.workers),
             params: plan.params.iter().filter_map(param).collect(),
             seed: plan.seed,
             vary: plan.vary,
@@ -266,6 +270,7 @@ impl Counterexample {
         Ok(Plan {
             seed: self.seed,
             layout: Arc::new(layout),
+            workers: self.workers.unwrap_or(0),
             params,
             clients,
             faults: self.faults.clone(),

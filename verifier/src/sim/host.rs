@@ -4,6 +4,7 @@ use super::event_loop::{Event, World};
 use super::faults::{Kind, Point};
 use super::net::{Sock, Written};
 use super::shadow::INTERPRETER;
+use super::workers::Member;
 use crate::random::Rng;
 use crate::workload::{BEGIN_MS, Pool};
 use anabranch_core::disk::{Crash, SimDisk};
@@ -49,6 +50,8 @@ pub(super) struct Shell {
     waiting: VecDeque<Group>,
     flushing: Option<Group>,
     stable: u64,
+    /// On a worker with other nodes, the journal makes most records durable before `log` has them.
+    pub(super) member: Option<Member>,
     rounds: u64,
     snapshot_bytes: u64,
     /// An injected bug: every record is reported as durable at once.
@@ -59,6 +62,38 @@ pub(super) struct Shell {
     pub closed: Vec<Sock>,
     durable_events: Vec<Batch>,
     called: Vec<Batch>,
+}
+
+impl Shell {
+    fn durable_record(&self) -> u64 {
+        self.member.as_ref().map_or(self.stable, |member| member.journal.borrow().durable(member.token))
+    }
+
+    /// The record up to which the journal needs the node's own WAL to be written.
+    fn must_write(&self) -> u64 {
+        self.member.as_ref().map_or(0, |member| member.journal.borrow().must_write(member.token))
+    }
+
+    /// Whether the node's own WAL has something to write now.
+    fn wants_flush(&self) -> bool {
+        let most_bytes = self.member.as_ref().map_or(0, |member| member.most_bytes);
+        !self.waiting.is_empty() || self.records.bytes().len() > most_bytes || self.must_write() > self.stable
+    }
+
+    /// For a member of a journal: the most records that its own WAL can have after a crash now.
+    pub(super) fn own_records(&self) -> Option<u64> {
+        self.member.as_ref()?;
+        Some(self.flushing.as_ref().map_or(self.stable, |group| group.records.next() - 1))
+    }
+
+    /// Commits all records to the node's own WAL, which then needs no journal.
+    pub(super) fn detach(&mut self) -> Result<(), LogError> {
+        for group in self.flushing.take().into_iter().chain(self.waiting.drain(..)) {
+            self.log.commit(&group.records)?;
+        }
+        self.log.commit(&self.records.take(None))?;
+        self.log.detach()
+    }
 }
 
 impl Environment for Shell {
@@ -77,12 +112,25 @@ impl Environment for Shell {
     }
     fn append(&mut self, record: &mut Vec<u8>) -> u64 {
         self.rounds += 1;
-        self.records.push(self.rounds, record, self.stable)
+        let start = self.records.bytes().len();
+        let number = self.records.push(self.rounds, record, self.stable);
+        if let Some(member) = &self.member {
+            member.journal.borrow_mut().append(member.token, number, &self.records.bytes()[start..]);
+        }
+        number
+    }
+    fn sync(&mut self) {
+        if let Some(member) = &self.member {
+            member.journal.borrow_mut().sync(member.token);
+        }
     }
     fn durable(&mut self) -> Result<u64, LogError> {
-        Ok(if self.early { self.records.next() - 1 } else { self.stable })
+        Ok(if self.early { self.records.next() - 1 } else { self.durable_record() })
     }
     fn unsynced_bytes(&self) -> usize {
+        if let Some(member) = &self.member {
+            return member.journal.borrow().unsynced_bytes(member.token);
+        }
         let groups = self.waiting.iter().chain(&self.flushing);
         self.records.bytes().len() + groups.map(|group| group.records.bytes().len()).sum::<usize>()
     }
@@ -121,6 +169,8 @@ pub(super) struct Home {
     /// Once this incarnation has ticked: the members of its group that have ticked while it ran.
     pub(crate) ticked_beside: Option<Vec<u32>>,
     pub disk: SimDisk,
+    /// From a crash of its worker to its restart: the most records that the node has without the journal.
+    pub(super) own_records: Option<u64>,
     /// Connections with something to read.
     pub ready: Vec<u32>,
     pub written: Written,
@@ -156,6 +206,7 @@ impl Home {
             crash_count: 0,
             ticked_beside: None,
             disk: SimDisk::new(),
+            own_records: None,
             ready: Vec::new(),
             written: Written::default(),
             round_at: None,
@@ -331,13 +382,21 @@ impl World<'_> {
         let skips = last > 0
             && self.fates.iter().any(|group| group.contains(&NodeIndex(node)))
             && Rng::part(self.plan.seed, 21 << 32 | u64::from(node) << 16 | last).percent(30);
-        let (mut recovered, log) =
+        self.interrupt_recovery(node, &identity, options);
+        let (mut recovered, mut log) =
             match Log::open_from(disk, &identity, options, if skips { last + 2 } else { 0 }) {
                 Ok(opened) => opened,
                 Err(error) => {
                     return self.violation("recovery", format!("{}: {error}", self.place(node)));
                 }
             };
+        if let Some(own) = self.homes[node as usize].own_records.take() {
+            self.outcome.workers.recovered_records += log.durable().saturating_sub(own);
+        }
+        let member = match self.join(node, &mut log) {
+            Ok(member) => member,
+            Err(error) => return self.violation("log", format!("{}: {error}", self.place(node))),
+        };
         if self.plan.runtime.loses_a_record {
             recovered.records.pop();
         }
@@ -371,6 +430,7 @@ impl World<'_> {
         let shell = Shell {
             records: log.batch(),
             stable: log.durable(),
+            member,
             log,
             waiting: VecDeque::new(),
             flushing: None,
@@ -429,9 +489,29 @@ impl World<'_> {
         self.wake(node);
     }
 
-    /// Stops a node at once. Those that share its fate continue until they meet its next incarnation.
+    /// Crashes a running node. On a worker, some crashes are panics of that node, and the others stop the whole worker.
     pub(super) fn crash(&mut self, node: u32, power: bool, down_us: u64) {
+        if self.plan.workers > 0 && (power || self.homes[node as usize].rng.percent(70)) {
+            self.crash_worker(node, power, down_us);
+        } else {
+            self.exit(node, power, down_us);
+        }
+    }
+
+    /// Stops only this node. Those that share its fate continue until they meet its next incarnation.
+    fn exit(&mut self, node: u32, power: bool, down_us: u64) {
+        self.leave(node);
+        if self.homes[node as usize].running.is_some() {
+            self.outcome.faults.count(if power { Kind::Power } else { Kind::Crash });
+        }
+        self.stop(node, power, down_us);
+        self.carry_channels(node);
+    }
+
+    /// Ends a node's incarnation at once, and schedules the next one.
+    pub(super) fn stop(&mut self, node: u32, power: bool, down_us: u64) {
         self.sample(node, None, true);
+        self.trace_channels();
         let home = &mut self.homes[node as usize];
         let Some(mut running) = home.running.take() else { return };
         home.crash_count += 1;
@@ -449,13 +529,14 @@ impl World<'_> {
         self.outcome.undone += running.counted().undone;
         drop(running);
         home.disk.restart(if power { Crash::Power(seed) } else { Crash::Process });
-        self.outcome.faults.count(if power { Kind::Power } else { Kind::Crash });
         let incarnation = self.homes[node as usize].incarnation;
         self.trace_crash(node, incarnation, held);
         if let Some(shadow) = &mut self.shadow {
             shadow.crash(node);
         }
-        for other in 0..self.places() {
+        // A shared connection outlives a node.
+        let first = if self.plan.workers > 0 { self.nodes() } else { 0 };
+        for other in first..self.places() {
             if let Some(link) = self.link_of(node, other) {
                 self.break_link(link);
             }
@@ -469,7 +550,7 @@ impl World<'_> {
     pub(super) fn replace(&mut self, node: u32, down_us: u64) {
         let fellows = fate_of(self.protocol.role_infos, &self.plan.layout, NodeIndex(node));
         for NodeIndex(member) in fellows {
-            self.crash(member, false, down_us);
+            self.exit(member, false, down_us);
             let (identity, is_reported) = (self.identity(member), !self.plan.runtime.hides_losses);
             let home = &mut self.homes[member as usize];
             home.disk = SimDisk::new();
@@ -511,6 +592,8 @@ impl World<'_> {
         let before = running.outside.rounds;
         let result = running.round(Duration::from_micros(now), clock_ms, &mut Observer { world: self, node });
         let (rounds, record) = (running.outside.rounds, running.outside.records.next() - 1);
+        self.outcome.workers.long_groups +=
+            u64::from(rounds > before && running.outside.must_write() == record);
         let durable_events = std::mem::take(&mut running.outside.durable_events);
         let called = std::mem::take(&mut running.outside.called);
         let lost = running.lost_rule().map(str::to_owned);
@@ -541,6 +624,7 @@ impl World<'_> {
                 self.trace_note(format!("{} exits: {exit}", self.place(node)));
                 self.outcome.cut_off += 1;
                 self.checks.cut_off_us.push(self.now_us);
+                self.leave(node);
                 let shell = self.homes[node as usize].running.as_mut().map(|running| &mut running.outside);
                 let ended = shell.map_or(Ok(()), |shell| {
                     shell.flushing = None;
@@ -549,7 +633,7 @@ impl World<'_> {
                 if let Err(error) = ended {
                     return self.violation("log", format!("{}: {error}", self.place(node)));
                 }
-                return self.crash(node, false, 1000);
+                return self.exit(node, false, 1000);
             }
             Err(exit @ Exit::Superseded { .. }) => {
                 return self.violation(
@@ -563,11 +647,11 @@ impl World<'_> {
                 if !self.checks.cut_off_us.is_empty() {
                     self.checks.cut_off_us.push(self.now_us);
                 }
-                return self.crash(node, false, 0);
+                return self.exit(node, false, 0);
             }
             Err(exit @ Exit::Evicted { .. }) => {
                 self.trace_note(format!("{} exits: {exit}", self.place(node)));
-                return self.crash(node, false, 1000);
+                return self.exit(node, false, 1000);
             }
         }
         if rounds > before {
@@ -583,6 +667,7 @@ impl World<'_> {
             return;
         }
         self.begin_flush(node);
+        self.write_journal(node);
         if self.carry(node) && self.strikes(node, Point::Sent) {
             return;
         }
@@ -827,18 +912,28 @@ impl World<'_> {
         }
     }
 
-    fn begin_flush(&mut self, node: u32) {
-        let (now, vary) = (self.now_us, self.plan.vary.delays);
+    /// Starts a write of the node's own WAL, if one is due.
+    pub(super) fn begin_flush(&mut self, node: u32) {
         let home = &mut self.homes[node as usize];
         let Some(running) = &mut home.running else { return };
         let shell = &mut running.outside;
-        if shell.flushing.is_some() || shell.waiting.is_empty() && shell.records.is_empty() {
+        if shell.flushing.is_some() || !shell.wants_flush() {
             return;
         }
         let rest = |records: &mut Records| Group { records: records.take(None), image: None };
         let group = shell.waiting.pop_front().unwrap_or_else(|| rest(&mut shell.records));
         let upto = group.records.next() - 1;
         shell.flushing = Some(group);
+        let crash_count = home.crash_count;
+        let took = self.begin_fsync(node);
+        self.trace_flush(node, upto);
+        self.schedule(self.now_us + took, Event::Flushed { node, crash_count });
+    }
+
+    /// Returns the duration of an fsync under the node's faults, and schedules a crash that waits for one.
+    pub(super) fn begin_fsync(&mut self, node: u32) -> u64 {
+        let (now, vary) = (self.now_us, self.plan.vary.delays);
+        let home = &mut self.homes[node as usize];
         let mut took = if vary { 60 + home.seeds.word() % 600 } else { 300 };
         if vary && home.seeds.below(20) == 0 {
             took += home.seeds.word() % 8000;
@@ -854,9 +949,7 @@ impl World<'_> {
             let crash_count = home.crash_count;
             self.schedule(now + took / 2, Event::PendingCrash { node, crash_count, power, down_us });
         }
-        let crash_count = self.homes[node as usize].crash_count;
-        self.trace_flush(node, upto);
-        self.schedule(now + took, Event::Flushed { node, crash_count });
+        took
     }
 
     /// Completes the node's current disk write.
@@ -882,7 +975,16 @@ impl World<'_> {
             Err(error) => return self.violation("log", format!("{}: {error}", self.place(node))),
         }
         shell.log.mark();
-        let stable = shell.stable;
+        if let Some(member) = &shell.member {
+            member.journal.borrow_mut().written(member.token, shell.stable);
+        }
+        self.advanced(node);
+    }
+
+    /// Runs a round of a node whose records have become durable.
+    pub(super) fn advanced(&mut self, node: u32) {
+        let Some(running) = &self.homes[node as usize].running else { return };
+        let stable = running.outside.durable_record();
         self.trace_stable(node, stable);
         if self.strikes(node, Point::Flushed) {
             return;

@@ -23,6 +23,10 @@
 //! evaluated only when all nodes are up and no state can be rolled back. If they hold then, the surviving states form a
 //! consistent cut. Outputs to clients and applications are always checked. In some runs, some roles use group commit.
 //!
+//! # Workers
+//! With [`Plan::workers`], nodes share the production [multiplexer](anabranch_core::link::mux) and
+//! [journal](anabranch_core::wal::journal). A fault then hits a whole worker, or a whole shared connection.
+//!
 //! # How runs differ
 //! Timing varies even without faults ([`plan::Vary`]), and some links are much slower than others. Requests and faults
 //! are spread over milliseconds, over seconds, or over the duration of the protocol's timers ([`pace`],
@@ -35,6 +39,7 @@ pub mod campaign;
 pub mod checks;
 mod oracle;
 
+mod channels;
 mod client;
 mod copies;
 mod fate;
@@ -60,6 +65,7 @@ mod event_loop;
 mod storm;
 mod tester;
 mod tracer;
+mod workers;
 pub mod workload;
 
 pub use client::{Call, End};
@@ -70,6 +76,7 @@ pub use oracle::{Check, RunEnd, history};
 pub use plan::{Ask, Plan, Runtime, Shape, Vary};
 pub use shapes::Shapes;
 pub use tester::{CheckMaker, Tester};
+pub use workers::WorkerCounts;
 pub use workload::Workload;
 
 /// The results of a run.
@@ -91,6 +98,8 @@ pub struct Outcome {
     pub undone: u64,
     /// Times that a node was fenced, and discarded its later records.
     pub cut_off: u64,
+    /// What happened on workers.
+    pub workers: WorkerCounts,
     /// Durable events delivered to applications.
     pub durable_events: u64,
     /// Ticks that were compared with the interpreter.

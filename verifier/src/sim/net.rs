@@ -3,7 +3,10 @@
 //! An endpoint (`place` in the code) is a node or a client. Of two endpoints, the one with the higher number dials.
 //! Bytes travel in order, in the chunks in which they were written. When a connection breaks, a prefix of the chunks in
 //! flight arrives and the rest is lost. The hosts at both ends interpret the bytes and resume their sessions.
+//!
+//! On workers, a link between nodes stands for a pair of workers, and carries their [channels](super::channels).
 
+use super::channels::{ChannelEnd, Shared};
 use super::event_loop::{Event, World};
 use super::faults::Kind;
 use crate::random::Rng;
@@ -13,6 +16,9 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 use std::rc::Rc;
 use std::time::Duration;
+
+/// The connection number of channels and of the packets that carry them.
+const SHARED: u32 = u32::MAX;
 
 /// A packet on a connection.
 #[derive(Clone, Debug)]
@@ -26,6 +32,8 @@ enum Packet {
     Data(Vec<u8>),
     /// The connection was closed.
     Close,
+    /// Bytes of the link's shared connection.
+    Shared(Vec<u8>),
 }
 
 /// One end of a connection, owned by a host or a client.
@@ -43,6 +51,8 @@ pub(super) struct Sock {
     output: Vec<u8>,
     /// For a node's socket: the set in which it flags pending output, and the peer to flag.
     notes: Option<(Written, u32)>,
+    /// Between nodes on workers: the channel that replaces the buffers above.
+    channel: Option<ChannelEnd>,
 }
 
 /// A bit set of the endpoints (modulo 64) to which a node may have written. Most rounds write to at most one.
@@ -53,6 +63,9 @@ impl Sock {
     /// A client's socket, which may read all input at once.
     pub(crate) fn eager() -> Sock {
         Sock { may_read: usize::MAX, ..Sock::default() }
+    }
+    pub fn of_channel(end: ChannelEnd) -> Sock {
+        Sock { connection: SHARED, channel: Some(end), ..Sock::default() }
     }
     /// The number of unread chunks.
     pub fn waiting(&self) -> usize {
@@ -66,6 +79,9 @@ impl Sock {
 
 impl host::Sock for Sock {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if let Some(end) = &mut self.channel {
+            return host::Sock::read(&mut end.channel, into);
+        }
         let mut got = 0;
         while self.may_read > 0 && got < into.len() {
             let Some(piece) = self.input.front() else { break };
@@ -85,6 +101,9 @@ impl host::Sock for Sock {
         }
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let Some(end) = &mut self.channel {
+            return end.write(from);
+        }
         if let Some((Written(places), to)) = &self.notes {
             places.set(places.get() | 1 << (to % 64));
         }
@@ -92,6 +111,9 @@ impl host::Sock for Sock {
         Ok(from.iter().map(|slice| slice.len()).sum())
     }
     fn connected(&mut self) -> io::Result<bool> {
+        if let Some(end) = &mut self.channel {
+            return host::Sock::connected(&mut end.channel);
+        }
         match self.open {
             Some(false) => Err(ErrorKind::ConnectionRefused.into()),
             open => Ok(open.is_some()),
@@ -129,6 +151,8 @@ pub(super) struct Link {
     epoch: u32,
     /// Connections that are neither broken nor closed at both ends.
     open: Vec<u32>,
+    /// Between workers: the shared connections. All but the last are broken.
+    pub shared: Vec<Shared>,
 }
 
 impl Link {
@@ -147,12 +171,13 @@ impl Link {
                 rng: Rng::part(seed, 1 << 32 | number),
             }
         };
-        Link { directions: [direction(low, high, 0), direction(high, low, 1)], epoch: 0, open: Vec::new() }
+        let directions = [direction(low, high, 0), direction(high, low, 1)];
+        Link { directions, epoch: 0, open: Vec::new(), shared: Vec::new() }
     }
 
     /// Whether the link has an open connection.
     pub fn is_up(&self) -> bool {
-        !self.open.is_empty()
+        !self.open.is_empty() || self.shared.last().is_some_and(|shared| !shared.is_broken)
     }
 
     fn side(&self, place: u32) -> usize {
@@ -165,6 +190,11 @@ impl World<'_> {
     pub(super) fn link_of(&self, a: u32, b: u32) -> Option<u32> {
         let number = self.link_at[(a * self.places() + b) as usize];
         (number != u32::MAX).then_some(number)
+    }
+
+    /// The direction of their link in which `from` sends to `to`.
+    pub(super) fn side_towards(&self, from: u32, to: u32) -> usize {
+        usize::from((self.worker(from), from) > (self.worker(to), to))
     }
 
     fn is_cut(&self, from: u32, to: u32) -> bool {
@@ -186,12 +216,20 @@ impl World<'_> {
         sock.filter(|sock| sock.connection == connection)
     }
 
-    /// Sends a packet, and schedules its arrival.
     fn put(&mut self, connection: u32, from: u32, packet: Packet) {
-        let (now, vary) = (self.now_us, self.plan.vary.delays);
         let link = self.connections[connection as usize].link;
+        self.transmit(link, self.links[link as usize].side(from), connection, packet);
+    }
+
+    pub(super) fn put_shared(&mut self, link: u32, side: usize, bytes: Vec<u8>) {
+        self.transmit(link, side, SHARED, Packet::Shared(bytes));
+    }
+
+    /// Sends a packet, and schedules its arrival.
+    fn transmit(&mut self, link: u32, side: usize, connection: u32, packet: Packet) {
+        let (now, vary) = (self.now_us, self.plan.vary.delays);
         let state = &mut self.links[link as usize];
-        let (epoch, side) = (state.epoch, state.side(from));
+        let epoch = state.epoch;
         let direction = &mut state.directions[side];
         let mut delay = 300;
         if vary {
@@ -257,6 +295,10 @@ impl World<'_> {
                     self.readable(to, connection);
                 }
             }
+            Packet::Shared(bytes) => {
+                self.receive_shared(link, side, &bytes);
+                self.pump(link);
+            }
             Packet::Close => {
                 if let Some(sock) = self.sock(to, connection) {
                     sock.closed = true;
@@ -297,6 +339,9 @@ impl World<'_> {
     /// Opens a connection that `from`, the higher endpoint, has dialled with socket `number`.
     fn open(&mut self, from: u32, to: u32, number: usize) {
         let Some(link) = self.link_of(from, to) else { return };
+        if self.plan.workers > 0 && from < self.nodes() {
+            return self.open_channel(link, from, to, number);
+        }
         let connection = self.connections.len() as u32;
         self.connections.push(Connection { link, ends: [None, Some(number)] });
         self.links[link as usize].open.push(connection);
@@ -338,7 +383,8 @@ impl World<'_> {
         let Some(running) = &mut self.homes[place as usize].running else { return wrote };
         let (closed, dialled) =
             (std::mem::take(&mut running.outside.closed), std::mem::take(&mut running.outside.dialled));
-        for sock in closed {
+        // Dropping a channel closes it.
+        for sock in closed.into_iter().filter(|sock| sock.channel.is_none()) {
             let connection = &self.connections[sock.connection as usize];
             let link = &self.links[connection.link as usize];
             let other = link.directions[link.side(place)].to;
@@ -348,7 +394,7 @@ impl World<'_> {
         for (peer, number) in dialled {
             self.open(place, peer, number);
         }
-        wrote
+        self.carry_channels(place) || wrote
     }
 
     fn send(&mut self, connection: u32, from: u32, to: u32, bytes: Vec<u8>) -> bool {
@@ -400,6 +446,10 @@ impl World<'_> {
             }
             flight.truncate(arrive);
             for (connection, packet) in flight {
+                if let Packet::Shared(bytes) = &packet {
+                    self.receive_shared(link, side, bytes);
+                    continue;
+                }
                 let (Packet::Data(bytes), Some(sock)) = (packet, self.sock(to, connection)) else { break };
                 sock.input.push_back(bytes);
             }
@@ -410,6 +460,7 @@ impl World<'_> {
                 }
             }
         }
+        self.break_shared(link);
     }
 
     /// Partitions the network.

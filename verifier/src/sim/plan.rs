@@ -37,6 +37,8 @@ pub struct Shape {
     /// A deployment's values of [`Vary::committing`] and [`Vary::cuts_off`], for half of the runs. The other runs use
     /// random values.
     pub deployed: Option<(u64, bool)>,
+    /// The value of [`Plan::workers`].
+    pub workers: u32,
     /// Whether clients retry until they know the outcome ([`Vary::insists`]).
     pub insists: bool,
     /// Whether half of the runs duplicate messages ([`Vary::repeats`]). Nodes must then report all rows at each tick.
@@ -56,6 +58,7 @@ impl Default for Shape {
             faults: Faults::all(),
             speculates: std::env::var_os("ANABRANCH_SPECULATIVE").is_some_and(|set| set == "1"),
             deployed: None,
+            workers: 0,
             insists: false,
             repeats: true,
             runtime: Runtime::default(),
@@ -80,6 +83,12 @@ pub struct Runtime {
     /// Losses are not reported: `replaced()` never fires, and a speculating node claims after a crash that it lost
     /// nothing.
     pub hides_losses: bool,
+    /// On workers: records count as durable before the journal's fsync.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reports_journal_early: bool,
+    /// On workers: the journal is trimmed without a checkpoint.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trims_journal_early: bool,
 }
 
 /// The variation in a run that is not a fault. Shrinking switches off one field at a time, to simplify counterexamples.
@@ -210,6 +219,8 @@ pub struct Plan {
     pub seed: u64,
     /// The number of nodes of each role.
     pub layout: Arc<Layout>,
+    /// The number of workers over which the seed spreads the nodes. With 0, nodes share nothing.
+    pub workers: u32,
     /// Parameters that differ from their defaults.
     pub params: BTreeMap<String, Value>,
     /// Each client's requests, in order.
@@ -301,6 +312,7 @@ impl Plan {
         Plan {
             seed,
             layout,
+            workers: shape.workers,
             params,
             clients,
             faults,

@@ -147,7 +147,7 @@ impl Search<'_> {
         let Vary { delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off, .. } = plan.vary;
         let vary =
             [delays, batches, timers, forgets, uneven, repeats, speculates, cuts_off, plan.vary.beat_us > 0];
-        let varying = vary.into_iter().filter(|v| *v).count();
+        let varying = vary.into_iter().filter(|v| *v).count() + usize::from(plan.workers > 0);
         (10 * (plan.requests() + plan.faults.len() + nodes) + varying, self.best.messages)
     }
 
@@ -358,8 +358,11 @@ impl Search<'_> {
         }
     }
 
-    /// Switches off each source of nondeterminism ([`Vary`]), and simplifies faults.
+    /// Switches off workers and each source of nondeterminism ([`Vary`]), and simplifies faults.
     fn simplify(&mut self) {
+        if self.best.plan.workers > 0 {
+            self.try_seeds(&Plan { workers: 0, ..self.best.plan.clone() });
+        }
         let mut plan = self.best.plan.clone();
         if std::mem::take(&mut plan.vary.beat_us) > 0 {
             self.try_seeds(&plan);

@@ -241,6 +241,7 @@ impl Pair {
         let plan = Plan {
             seed,
             layout: tester.layout.clone(),
+            workers: 0,
             params: tester.params.clone(),
             clients: script.0.iter().map(|asks| asks.iter().map(own).collect()).collect(),
             faults: Vec::new(),
