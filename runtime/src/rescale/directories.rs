@@ -109,7 +109,9 @@ impl Directories<'_> {
             } else if staged.exists() {
                 fs::rename(staged, node_dir)?;
             }
-            let file = deployment.find_node(node).and_then(|position| deployment.directory_file(position));
+            let file = deployment
+                .find_node(node)
+                .and_then(|position| deployment.directory_file(position, deployment.node_names().into()));
             file.filter(|_| !membership.is_empty()).map_or(Ok(()), |file| file.keep(&membership))?;
         }
         if !journal.listed.is_empty() {

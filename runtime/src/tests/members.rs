@@ -92,7 +92,11 @@ fn data_dir_persists_moves() {
 
     deployment = deployment.durable_in(&dir);
     let position = deployment.find_node("back.0").expect("a seat");
-    deployment.directory_file(position).expect("it is durable").keep(&known).expect("kept");
+    deployment
+        .directory_file(position, deployment.node_names().into())
+        .expect("it is durable")
+        .keep(&known)
+        .expect("kept");
     let found = deployment.directory().expect("readable");
     assert_eq!(found, known);
     let mut addresses = vec![SocketAddr::from(([127, 0, 0, 1], 1)); 4];
@@ -138,8 +142,11 @@ fn no_node_begins_to_follow_an_fencing_coordinator_that_has_left() {
     cutting.durability = crate::deploy::Durability::Speculative;
     cutting.syncs.cut_off = Some(Duration::from_secs(600));
     let position = deployment.find_node("front.1").expect("a node");
-    let open =
-        |deployment| crate::data_dir::Store::open(protocol.as_ref(), deployment, position, || {}).map(drop);
+    let open = |deployment: &Deployment| {
+        let names = deployment.node_names().into();
+        crate::data_dir::Store::open(protocol.as_ref(), deployment, position, names, || {}, |_| Ok(None))
+            .map(drop)
+    };
     let error = open(&cutting).expect_err("refused");
     assert!(error.to_string().contains("front.0, the fencing coordinator, which has left"), "{error}");
     open(&deployment).expect("the way back is open");

@@ -7,7 +7,6 @@ use crate::client::{Client, LoadClient, LoadOptions};
 use crate::control::Control;
 use crate::deploy::{Deployment, certificate_name};
 use crate::embed::LocalCluster;
-use crate::start;
 use crate::transport::tls::provider;
 use anabranch_core::data::Bytes;
 use anabranch_core::link::frame::{self, Header, Kind};

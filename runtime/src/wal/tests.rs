@@ -3,6 +3,7 @@
 use super::*;
 use anabranch_core::disk::{DiskErrorKind, SimDisk};
 use anabranch_test_support::TempDir;
+use std::sync::mpsc::channel;
 
 fn identity() -> Identity {
     Identity { protocol: "test".into(), node: "a.1".into(), ..Identity::default() }

@@ -428,7 +428,8 @@ fn unwords<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
 }
 
 /// An address as a number, for handshakes.
-pub(crate) fn address_hash(address: std::net::SocketAddr) -> u64 {
+#[doc(hidden)]
+pub fn address_hash(address: std::net::SocketAddr) -> u64 {
     crate::data::StableHasher::of_text(2, &address.to_string())
 }
 
