@@ -1,7 +1,7 @@
 //! Generated manifests and `update.sh` against a real API server and its controllers. There is no kubelet, so no
 //! container runs: the test marks pods as ready.
 
-use crate::targets::{PAXOS, shop};
+use crate::targets::{PAXOS, WORKERS, shop};
 use crate::workdir::{Server, Workdir};
 use std::collections::BTreeSet;
 
@@ -127,4 +127,20 @@ fn installations_coexist_and_are_updated_one_instance_at_a_time() {
             + &get("statefulset", "two", "metadata.generation"),
         untouched
     );
+
+    dir.write("d.toml", &format!("installation = 'three'\n{WORKERS}"));
+    let printed =
+        dir.run("anabranch deploy d.toml --target kubernetes --out hosts; WAIT=120 sh hosts/update.sh");
+    assert!(printed.contains("configmap/three-init created"), "{printed}");
+    assert_eq!(
+        get("pod", "three", "metadata.name"),
+        "three-host-127-0-0-2-0 three-host-127-0-0-3-0 three-host-127-0-0-4-0"
+    );
+    dir.until(
+        "kubectl get pdb three-hosts -o 'jsonpath={.status.expectedPods} {.status.disruptionsAllowed}'",
+        "3 1",
+    );
+    // The script for single nodes finds a claim, so it would not found them again.
+    dir.run("anabranch deploy shop.toml --target kubernetes --out single; sed -n '/^claims()/,/^}/s/shop/three/; /^claims()/,/^}/p' single/update.sh >claims.sh");
+    assert_eq!(dir.run(". ./claims.sh; claims"), "data-three-proposer-0-0-0\n");
 }

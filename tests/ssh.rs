@@ -155,8 +155,26 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     std::fs::write(&file, fewer).expect("a deployment file");
     let error = String::from_utf8(hosts.deploy(&[]).stderr).expect("text");
     assert!(error.contains("ran as 2 instances") && error.contains("no node was stopped"), "{error}");
-    std::fs::write(&file, text).expect("a deployment file");
+    std::fs::write(&file, &text).expect("a deployment file");
     assert_eq!(incarnations(), [2, 2, 2]);
+
+    // With `workers`, each host gets one process, on the same data. Its nodes cannot leave without their data.
+    let workers = format!("workers = 1\n{}", text.replace(":7001", ":7000"));
+    std::fs::write(&file, &workers).expect("a deployment file");
+    assert!(printed(&hosts.deploy(&[])).starts_with("the running version is not compatible"));
+    assert_eq!(printed(&hosts.deploy(&[])), ready);
+    assert_eq!(commit("pay by workers"), "committed = true\n");
+    let (here, there) = (format!("\"{one}:7000\""), format!("\"{other}:7000\""));
+    for (moved, words) in [
+        (workers.replace(&format!("{here}, "), &format!("{there}, ")), "the data of participant.0 is on"),
+        (workers.replace(&there, &here), "is no longer in `addresses`, but still runs nodes"),
+    ] {
+        std::fs::write(&file, moved).expect("a deployment file");
+        let error = String::from_utf8(hosts.deploy(&[]).stderr).expect("text");
+        std::fs::write(&file, &workers).expect("a deployment file");
+        assert!(error.contains(words), "{error}");
+    }
+    assert_eq!(incarnations(), [4, 4, 4]);
 
     let stopped = printed(&hosts.deploy(&["--stop"]));
     assert_eq!(stopped, ready.replace("ready", "stopped"));

@@ -177,3 +177,73 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
     let printed = update("");
     assert!(printed.starts_with("tls/proxy.1.pem is missing") && !printed.contains("down"), "{printed}");
 }
+
+/// [`PAXOS`] on three hosts with two workers each.
+pub const WORKERS: &str = "protocol = 'multi_paxos_scaled'
+tls = 'keys'
+workers = 2
+roles.proposer = { instances = 2, addresses = ['127.0.0.2:8000', '127.0.0.3:8000'] }
+roles.proxy.addresses = ['127.0.0.2:8005', '127.0.0.3:8005']
+roles.acceptor = { instances = 3, partitions = 2, addresses = [
+    '127.0.0.2:8000', '127.0.0.2:8005', '127.0.0.3:8000', '127.0.0.3:8005', '127.0.0.4:8000', '127.0.0.4:8005'] }
+roles.arbiter.addresses = ['127.0.0.2:8000', '127.0.0.3:8000', '127.0.0.4:8000']
+roles.replica = { instances = 3, addresses = ['127.0.0.2:8005', '127.0.0.3:8005', '127.0.0.4:8005'] }
+";
+
+#[test]
+fn with_workers_a_host_is_one_unit_container_or_pod() {
+    let dir = shop();
+    dir.write("w.toml", &format!("installation = 'shop'\ngateway.listen = '127.0.0.2:8080'\n{WORKERS}"));
+    for target in ["systemd", "compose", "kubernetes"] {
+        let printed = dir.run(&format!(
+            "anabranch deploy w.toml --target {target} --out {target}; sh -n {target}/update.sh"
+        ));
+        assert!(printed.contains("one host at a time") && !printed.contains("anabranch place"), "{printed}");
+        assert!(dir.read(&format!("{target}/client.toml")).contains("workers = 2"));
+    }
+    for (file, text, count) in [
+        (
+            "systemd/update.sh",
+            "systemctl stop shop@127.0.0.3\non 127.0.0.3 systemctl enable --now shop@127.0.0.3\nwait_ready",
+            1,
+        ),
+        ("compose/compose.yaml", "  host-127-0-0-4:\n", 2),
+        ("compose/compose.yaml", ":7001\"\n", 3),
+        ("compose/compose.yaml", "./tls/arbiter.1.pem", 1),
+        ("kubernetes/kubernetes.yaml", "podAntiAffinity", 3),
+        ("kubernetes/kubernetes.yaml", "cpu: 500m\n              memory: 256Mi", 3),
+        ("kubernetes/kubernetes.yaml", "- key: arbiter.1.pem", 1),
+        ("kubernetes/update.sh", "\nrecreate shop-host-127-0-0-3-0\nwait_ready", 1),
+    ] {
+        assert_eq!(dir.read(file).matches(text).count(), count, "{text} in {}", dir.read(file));
+    }
+    assert!(dir.read("compose/gateway/deployment.toml").contains("workers = 2"));
+    let unplaced = "protocol = 'two_pc'\ninsecure = true\nworkers = 2\nroles.coordinator.instances = 1\nroles.participant.instances = 2";
+    dir.write("one.toml", unplaced);
+    dir.run("anabranch deploy one.toml --target compose --out one");
+    assert!(dir.read("one/compose.yaml").ends_with("\nvolumes:\n  host-local:\n"));
+
+    let changed = |edit: &str| {
+        format!("sed '{edit}' w.toml >d.toml; anabranch deploy d.toml --target systemd --out out")
+    };
+    assert!(dir.run(&changed("s/workers = 2/workers = 1/")).contains("127.0.0.4 has 2 ports"));
+    assert!(dir.run(&changed("s/0.0.4/0.0.3/g")).contains("`anabranch place` with at least 3 hosts"));
+    dir.fails(&changed("s/partitions = 2/&, resources.cpus = 1/"), "`acceptor` cannot have `resources`");
+    dir.fails("anabranch deploy shop.toml --target compose --out compose", "gets a new, empty volume");
+
+    // In this stub, `held` names the volume with the data of acceptor.2.0.
+    dir.write("bin/docker", "#!/bin/sh\ncase $* in ps*) ;; volume*) cat ../held ;; *find*) echo /data/acceptor.2.0/node ;; compose*) echo \"$@\" ;; esac\n");
+    let update = |held: &str| format!("chmod +x bin/*; echo {held} >held; sh compose/update.sh");
+    assert!(
+        dir.run(&update(""))
+            .contains("-T host-127-0-0-4 init /etc/anabranch/deployment.toml acceptor.2.0 acceptor.2.1")
+    );
+    assert!(!dir.run(&update("shop_host-127-0-0-4")).contains("init"));
+    dir.fails(&(update("shop_host-127-0-0-4") + " rolling"), "placed differently or incompatible");
+    for held in ["shop_acceptor.2.0", "shop_host-127-0-0-9"] {
+        dir.fails(
+            &update(held),
+            &format!("is in {held}, not in shop_host-127-0-0-4, so no node was stopped"),
+        );
+    }
+}

@@ -262,16 +262,22 @@ impl<S: Sock> Core<S> {
 
 /// The published ports of the `offered` nodes, if the `known` nodes were reached through such ports.
 ///
-/// Compose gives each node an address of its own, and publishes the nodes on consecutive ports of the host. The nodes
-/// do not know those ports.
+/// Compose gives each process an address of its own, with consecutive ports for its workers. It publishes the workers
+/// on consecutive ports of the host, in the order of their first nodes. The nodes do not know those ports.
 fn published(known: &[SocketAddr], offered: &[SocketAddr]) -> Option<Vec<SocketAddr>> {
-    let first = known.first()?;
-    let consecutive = |count: usize| -> Option<Vec<SocketAddr>> {
-        let port = |node: usize| u16::try_from(usize::from(first.port()) + node).ok();
-        (0..count).map(|node| Some(SocketAddr::new(first.ip(), port(node)?))).collect()
+    let (first, lowest) = (known.first()?, offered.iter().map(SocketAddr::port).min()?);
+    let consecutive = |addresses: &[SocketAddr]| -> Option<Vec<SocketAddr>> {
+        let mut ports = std::collections::BTreeMap::new();
+        let publish = |worker: &SocketAddr| {
+            let next = usize::from(first.port()) + ports.len();
+            Some(SocketAddr::new(first.ip(), u16::try_from(*ports.entry(*worker).or_insert(next)).ok()?))
+        };
+        addresses.iter().map(publish).collect()
     };
-    let is_container =
-        |address: &SocketAddr| address.ip() != first.ip() && address.port() == offered[0].port();
-    (consecutive(known.len())? == known && offered.iter().all(is_container))
-        .then(|| consecutive(offered.len()))?
+    let is_container = |address: &SocketAddr| {
+        address.ip() != first.ip()
+            && (address.port() == lowest
+                || offered.contains(&SocketAddr::new(address.ip(), address.port() - 1)))
+    };
+    (consecutive(known)? == known && offered.iter().all(is_container)).then(|| consecutive(offered))?
 }

@@ -11,6 +11,7 @@ mod manual;
 mod ssh;
 mod systemd;
 mod update;
+mod workers;
 
 pub(crate) use bundle::CLIENT_HEADING;
 
@@ -19,13 +20,13 @@ use crate::deployment::read_file;
 use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::operating::conversion::Task;
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::{Deployment, DeploymentFile, Installation, Resources};
+use anabranch::deploy::{Deployment, DeploymentFile, Installation, NodeProcess, Resources};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
-/// The port of every node in a container, where each node has its own IP address.
+/// The port of the first worker in a container. The others get the following ports.
 const PORT: u16 = 7000;
 
 /// Writes the files of a target.
@@ -36,6 +37,7 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
         return Err(usage(message));
     }
     let site = Site::new(args, protocol, deployment, &read_file(&args.deployment)?)?;
+    site.refuse_dropping_workers()?;
     if site.installation.name.is_none() && !args.stop {
         let name = if target == Target::Ssh { deployment.name.clone() } else { site.name() };
         eprintln!(
@@ -100,6 +102,12 @@ pub(crate) fn instances(protocol: &dyn Protocol, deployment: &Deployment) -> Vec
         .collect()
 }
 
+/// The nodes that a rolling update restarts together: an instance, or with `workers` a host's process.
+struct Batch {
+    name: String,
+    nodes: Vec<NodeIndex>,
+}
+
 /// A machine that `addresses` names.
 struct Host {
     /// The host name as written in `addresses`.
@@ -109,9 +117,9 @@ struct Host {
 }
 
 impl Host {
-    /// The nodes of an instance that are on this host.
-    fn nodes_of(&self, instance: &Instance) -> Vec<NodeIndex> {
-        self.nodes.iter().copied().filter(|node| instance.nodes.contains(node)).collect()
+    /// The nodes of a batch that are on this host.
+    fn nodes_of(&self, batch: &Batch) -> Vec<NodeIndex> {
+        self.nodes.iter().copied().filter(|node| batch.nodes.contains(node)).collect()
     }
 }
 
@@ -125,6 +133,9 @@ struct Site<'a> {
     source: DeploymentFile,
     program: PathBuf,
     instances: Vec<Instance>,
+    /// Each gets a unit, container or pod.
+    processes: Vec<NodeProcess>,
+    batches: Vec<Batch>,
     /// The files are for a rescale, so `update.sh` must not be run alone.
     is_rescale: bool,
 }
@@ -136,6 +147,17 @@ impl<'a> Site<'a> {
         deployment: &'a Deployment,
         file: &DeploymentFile,
     ) -> Result<Site<'a>> {
+        let instances = instances(protocol, deployment);
+        let processes = workers::processes(protocol, deployment, file, args.target)?;
+        let batches = match deployment.workers {
+            Some(_) => {
+                processes.iter().map(|one| Batch { name: one.name.clone(), nodes: one.nodes() }).collect()
+            }
+            None => instances
+                .iter()
+                .map(|one| Batch { name: one.name.clone(), nodes: one.nodes.clone() })
+                .collect(),
+        };
         Ok(Site {
             args,
             protocol,
@@ -143,7 +165,9 @@ impl<'a> Site<'a> {
             installation: file.installation().or_usage()?,
             source: file.clone(),
             program: std::env::current_exe()?,
-            instances: instances(protocol, deployment),
+            instances,
+            processes,
+            batches,
             is_rescale: false,
         })
     }
@@ -163,6 +187,23 @@ impl<'a> Site<'a> {
         nodes.iter().map(|&node| self.deployment.node_name(node)).collect()
     }
 
+    /// The names of the processes that run `nodes`, which must include all nodes of those processes.
+    fn process_names(&self, nodes: &[NodeIndex]) -> Vec<&str> {
+        let runs = |process: &&NodeProcess| nodes.contains(&process.workers[0][0]);
+        self.processes.iter().filter(runs).map(|process| &*process.name).collect()
+    }
+
+    /// The address of each node in a container. `hosts` has the host name or IP address of each process.
+    fn container_addresses(&self, hosts: &[String]) -> Vec<String> {
+        let mut addresses = BTreeMap::new();
+        for (process, host) in self.processes.iter().zip(hosts) {
+            for (nodes, port) in process.workers.iter().zip(u32::from(PORT)..) {
+                addresses.extend(nodes.iter().map(|&node| (node, format!("{host}:{port}"))));
+            }
+        }
+        addresses.into_values().collect()
+    }
+
     /// The names of those of `nodes` that need `init`, as words of a command.
     fn founders(&self, nodes: &[NodeIndex]) -> String {
         let mut founders = anabranch::founders(self.protocol, self.deployment);
@@ -178,8 +219,11 @@ impl<'a> Site<'a> {
         chain.chain([&self.installation.resources]).fold(Resources::default(), |all, next| all.or(*next))
     }
 
-    fn role_of(&self, node: NodeIndex) -> u16 {
-        self.deployment.layout().position(node).expect("a node of the layout").role
+    /// The limits of a process. With `workers`, no role has limits of its own.
+    fn resources_of(&self, process: &NodeProcess) -> Resources {
+        self.resources(
+            self.deployment.layout().position(process.workers[0][0]).expect("a node of the layout").role,
+        )
     }
 
     fn hosts(&self) -> Result<Vec<Host>> {
@@ -281,7 +325,12 @@ impl<'a> Site<'a> {
     /// Fills the `{placeholders}` of a template. Placeholders within the values are not expanded.
     fn fill(&self, template: &str, values: &[(&str, &str)]) -> String {
         let (name, program) = (self.name(), self.program_name());
-        let common = [("name", &*name), ("program", &program), ("protocol", &self.deployment.protocol)];
+        let common = [
+            ("name", &*name),
+            ("program", &program),
+            ("protocol", &self.deployment.protocol),
+            ("check_placement", self.if_workers("\n    check_placement")),
+        ];
         let mut pieces = template.split('{');
         let mut text = pieces.next().unwrap_or_default().to_string();
         for piece in pieces {

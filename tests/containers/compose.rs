@@ -1,5 +1,6 @@
 //! A service under Compose, with TLS and group commit, goes from its original protocol to a scaled one. Its containers are
-//! then killed, paused and disconnected, it is updated, and it gets twice the partitions or shards.
+//! then killed, paused and disconnected, it is updated, and it gets twice the partitions or shards. Finally
+//! it moves to hosts with workers.
 //!
 //! All the while, half of the clients use the gateway's container. The others use a gateway on the host, whose client
 //! reaches the nodes through their published ports.
@@ -271,6 +272,20 @@ fn scenario(case: Case) -> (Vec<Operation>, Project) {
     project.kill_at(rescale, "importing");
     project.run(rescale);
     assert!(project.containers().len() > all.len());
+    load.is_served();
+
+    // Three hosts with workers need the data of the nodes' volumes, which only a rescale moves.
+    project.run("{ echo 'workers = 2'; cat four.toml; } >hosts.toml; ./scaled place hosts.toml 127.0.0.2 127.0.0.3 127.0.0.4");
+    let update = "./scaled deploy hosts.toml --target compose --out hosts; sh hosts/update.sh";
+    let printed = sh(&project.shell(update)).unwrap_err();
+    assert!(printed.contains("so no node was stopped"), "{printed}");
+    project.run("./scaled rescale four.toml --to hosts.toml --target compose --out hosts");
+    project.start_gateway("scaled", "hosts");
+    assert!(project.containers().iter().all(|name| name.contains("-host-127-")));
+    load.is_served();
+    assert!(project.run(update).contains("\nupdating host-127-0-0-3"));
+    project.fault(0, &mut rng);
+    project.run("./scaled status hosts/client.toml --wait 2min");
     load.is_served();
     (load.finish(), project)
 }

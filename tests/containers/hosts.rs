@@ -245,4 +245,24 @@ pub fn systemd() {
     site.run("SSH=ssh sh more/rescale.sh; cp more/client.toml out");
     assert_eq!(site.processes().len(), 18);
     site.swap("fifth", "sixth");
+
+    // With `workers`, one unit replaces those of a host's nodes, on the same data.
+    let update = "./program deploy two.toml --target systemd --out out; SSH=ssh sh out/update.sh";
+    site.fails(
+        &format!(
+            "sed -i '1i workers = 2' two.toml; sed -i 's/\\(:7.0\\)[12]/\\10/g' two.toml; {update} rolling"
+        ),
+        "placed differently",
+    );
+    site.run(update);
+    assert!(site.run(update).contains("\nupdating host3"));
+    assert_eq!(
+        site.run("ssh host2 ls /etc/systemd/system/multi-user.target.wants | grep shop@"),
+        "shop@host2.service\n"
+    );
+    site.swap("sixth", "seventh");
+    site.fails(
+        &format!("sed -i s/host3/host2/g two.toml; {update} restart"),
+        "host3 is no longer in `addresses`",
+    );
 }

@@ -3,9 +3,10 @@
 use crate::args::Target;
 use crate::operating::platform::{Instance, instances};
 use anabranch::core::node::{Protocol, fate_groups};
-use anabranch::deploy::{Deployment, Durability, Installation, Resources};
+use anabranch::deploy::{Deployment, Durability, Installation, NodeProcess, Resources};
 use anabranch::replace::{has_disk, replaced_together};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// The warnings for a deployment, each with its remedy.
 pub(super) fn of(
@@ -27,6 +28,7 @@ pub(super) fn of(
             )
         }));
     }
+    warnings.extend(too_many_workers(protocol, deployment));
     let mut limits = installation.role_resources.values().chain([&installation.resources]);
     if matches!(target, None | Some(Target::Ssh)) && limits.any(|limits| *limits != Resources::default()) {
         warnings.push(
@@ -48,6 +50,21 @@ pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deploymen
          help: remove `durability = \"off\"` from the deployment file",
         first.name
     ))
+}
+
+fn too_many_workers(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<String> {
+    let Some(most) = deployment.workers.as_ref().map(|workers| workers.per_host as usize) else {
+        return Vec::new();
+    };
+    let warning = |host: NodeProcess| {
+        format!(
+            "{} has {} ports in `addresses`, and so as many workers, although `workers` is {most}\n  \
+             help: run `anabranch place` with the hosts, or raise `workers`",
+            host.name,
+            host.workers.len()
+        )
+    };
+    deployment.processes(protocol).into_iter().filter(|host| host.workers.len() > most).map(warning).collect()
 }
 
 fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[Instance]) -> Option<String> {
@@ -87,6 +104,7 @@ fn shared_hosts(
         return Vec::new();
     };
     let names_hosts = match target {
+        Some(Target::Kubernetes) => deployment.workers.is_some(),
         Some(target) => matches!(target, Target::Ssh | Target::Systemd),
         None => {
             addresses.iter().any(|address| address.ip() != addresses[0].ip() || !address.ip().is_loopback())
@@ -99,10 +117,19 @@ fn shared_hosts(
         }
     }
     hosts.retain(|_, instances| instances.len() > 1);
-    let warning = |(host, instances)| {
+    let warning = |(ip, instances): (IpAddr, _)| {
+        // The hosts of `place` may be labels, which do not resolve.
+        let (host, help) =
+            match addresses.iter().find(|address| address.ip() == ip && deployment.workers.is_some()) {
+                Some(&address) => (
+                    deployment.written_address(address).rsplit_once(':').unwrap_or_default().0.to_string(),
+                    format!("run `anabranch place` with at least {} hosts", role.len()),
+                ),
+                None => (ip.to_string(), "give each instance hosts of its own in `addresses`".to_string()),
+            };
         format!(
             "{host} holds nodes of {}: if that host fails, their role loses several votes at once\n  \
-             help: give each instance hosts of its own in `addresses`",
+             help: {help}",
             Vec::from_iter::<BTreeSet<&str>>(instances).join(" and ")
         )
     };

@@ -1,7 +1,7 @@
 //! The deployment file for a target, and the files that it refers to.
 
+use super::Site;
 use super::gateway::{self, Gateway};
-use super::{PORT, Site};
 use crate::deployment::read_file;
 use crate::exit::{Result, usage};
 use anabranch::core::node::NodeIndex;
@@ -49,11 +49,11 @@ impl Bundle {
         Bundle::new(site, site.source.clone(), data, "tls", is_local || site.hosts()?.len() == 1)
     }
 
-    /// The bundle for nodes in containers, each with its own host name or IP address.
+    /// The bundle for processes in containers, each with its own host name or IP address.
     pub fn for_containers(site: &Site<'_>, hosts: &[String]) -> Result<Bundle> {
         let placed = |hosts: &[String]| {
             let mut file = site.source.clone();
-            set_addresses(site, &mut file, hosts.iter().map(|host| format!("{host}:{PORT}")));
+            set_addresses(site, &mut file, site.container_addresses(hosts).into_iter());
             file.set(&["monitor", "listen"], "[::]:9100");
             file
         };

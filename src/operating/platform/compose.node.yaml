@@ -7,7 +7,7 @@
     env_file:
       - path: ./environment
         required: false
-    command: [node, /etc/anabranch/deployment.toml, {node}]
+    command: [node, /etc/anabranch/deployment.toml, {argument}]
     restart: always
     stop_grace_period: 20s{more}
     healthcheck:

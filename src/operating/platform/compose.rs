@@ -1,28 +1,35 @@
-//! `anabranch deploy --target compose`: a container, an address and a volume for each node.
+//! `anabranch deploy --target compose`: a container, an address and a volume for each process.
 
 mod rescale;
 
 pub(super) use rescale::rescale;
 
 use super::bundle::{Bundle, is_private, set_addresses};
-use super::{Instance, PORT, Site, shell_word, update, yaml_string};
+use super::{Batch, PORT, Site, shell_word, update, yaml_string};
 use crate::exit::{Result, usage};
 use anabranch::core::data::StableHasher;
 use anabranch::core::node::NodeIndex;
-use anabranch::deploy::{Publish, Resources};
+use anabranch::deploy::{NodeProcess, Publish, Resources};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-/// Nodes take `PER_BLOCK` of each 256 addresses, starting at `FIRST`. The lower ones are left to the engine.
+/// Containers take `PER_BLOCK` of each 256 addresses, starting at `FIRST`. The lower ones are left to the engine.
 const PER_BLOCK: u32 = 200;
 const FIRST: u32 = 10;
 
 const BUILD: &str = "build: {context: ., args: {BASE: \"${BASE_IMAGE:-debian:stable-slim}\"}}";
 
+/// `docker ps` shows the consecutive ports of a container as a range, so `update.sh` also lists them one by one.
+const EACH_PORT: &str = r#"
+    for id in $(docker ps --quiet --filter label=com.docker.compose.project={name}); do
+        ours="$ours $(docker port "$id" | sed 's/$/->/')"
+    done"#;
+
 /// Writes the files, and returns the name of the image.
 pub(super) fn write(site: &Site<'_>) -> Result<String> {
     // Use IP addresses, because a container's name does not resolve while it is down.
     let (subnet, hosts) = network(site)?;
-    let (mut bundle, ports) = (Bundle::for_containers(site, &hosts)?, published(site)?);
+    let (mut bundle, ports) = (Bundle::for_containers(site, &hosts)?, published(site, &hosts)?);
     if !ports.is_empty() {
         let reachable = |at: &SocketAddrV4| match at.ip().is_unspecified() {
             true => format!("{}:{}", Ipv4Addr::LOCALHOST, at.port()),
@@ -32,15 +39,23 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     }
     bundle.write(site)?;
     let (tag, revision) = site.put_image(&bundle)?;
-    let (image, stamp, names) = (yaml_string(&tag), update::stamp(site), site.node_names(&site.nodes()));
+    let (image, stamp) = (yaml_string(&tag), update::stamp(site));
     let mut text = site.fill(include_str!("compose.head.yaml"), &[("subnet", &subnet)]);
-    for ((node, name), host) in site.nodes().into_iter().zip(&names).zip(&hosts) {
+    for (index, (process, host)) in site.processes.iter().zip(&hosts).enumerate() {
         // Parallel builds of one tag fail.
-        let source = if node.0 == 0 { BUILD } else { "pull_policy: never" };
-        let port = ports.get(node.0 as usize).map(|at| format!("\n    ports:\n      - \"{at}:{PORT}\""));
-        let more = limits(site.resources(site.role_of(node))) + &port.unwrap_or_default();
+        let source = if index == 0 { BUILD } else { "pull_policy: never" };
+        let mut more = limits(site.resources_of(process));
+        if !ports.is_empty() {
+            more += "\n    ports:";
+            let port = |(nodes, port): (&Vec<NodeIndex>, u32)| {
+                format!("\n      - \"{}:{port}\"", ports[nodes[0].0 as usize])
+            };
+            more.extend(process.workers.iter().zip(u32::from(PORT)..).map(port));
+        }
+        let argument: &str = if site.has_workers() { host } else { &process.name };
         let values = [
-            ("node", &**name),
+            ("node", &*process.name),
+            ("argument", argument),
             ("host", host),
             ("image", &image),
             ("source", source),
@@ -49,7 +64,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
             ("stamp", &stamp),
         ];
         text += &site.fill(include_str!("compose.node.yaml"), &values);
-        let certificates = bundle.certificates(site, &[node]).into_iter().map(|(file, _)| file);
+        let certificates = bundle.certificates(site, &process.nodes()).into_iter().map(|(file, _)| file);
         for file in bundle.texts.iter().map(|(file, _)| file.to_string()).chain(certificates) {
             let directory = if file.starts_with("tls/") { "" } else { "/etc/anabranch" };
             text += &format!("      - ./{file}:{directory}/{file}:ro\n");
@@ -71,7 +86,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         text += &site.fill(include_str!("compose.gateway.yaml"), &values);
     }
     text += "volumes:\n";
-    text.extend(names.iter().map(|node| format!("  {node}:\n")));
+    text.extend(site.processes.iter().map(|process| format!("  {}:\n", process.name)));
     site.put("compose.yaml", &text)?;
 
     let keys = bundle
@@ -82,10 +97,18 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         .filter(|file| is_private(file));
     let keys = keys.collect::<Vec<_>>().join(" ");
     let tls = if bundle.tls.is_some() { r#"--volume "$PWD/tls:/tls:ro" "# } else { "" };
-    let ports = Vec::from_iter(ports.iter().map(ToString::to_string)).join(" ");
-    let cpus = site.nodes().into_iter().filter_map(|node| site.resources(site.role_of(node)).millicpus).max();
+    let ports = Vec::from_iter(BTreeSet::from_iter(ports).iter().map(ToString::to_string)).join(" ");
+    let cpus = site.processes.iter().filter_map(|process| site.resources_of(process).millicpus).max();
     let cpus = (cpus.unwrap_or(0) as f64 / 1000.0).to_string();
     let mount = |(file, _): &(&str, _)| format!(r#"--volume "$PWD/{file}:/etc/anabranch/{file}:ro""#);
+    // With `workers`, each word of the script's loop has a service, followed by its nodes.
+    let founders = |process: &NodeProcess| match site.founders(&process.nodes()) {
+        nodes if nodes.is_empty() => None,
+        nodes if site.has_workers() => Some(format!("'{} {nodes}'", process.name)),
+        node => Some(node),
+    };
+    let (service, nodes) =
+        if site.has_workers() { ("${node%% *}", "${node#* }") } else { (r#""$node""#, r#""$node""#) };
     let values = [
         ("image", &*shell_word(&tag)),
         ("keys", &keys),
@@ -93,18 +116,23 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         ("ports", &ports),
         ("cpus", &cpus),
         ("files", &Vec::from_iter(bundle.texts.iter().map(mount)).join(" ")),
-        ("founders", &site.founders(&site.nodes())),
+        ("founders", &Vec::from_iter(site.processes.iter().filter_map(founders)).join(" ")),
+        ("service", service),
+        ("nodes", nodes),
+        ("each_port", &site.fill(site.if_workers(EACH_PORT), &[])),
     ];
-    let step = |instance: &Instance| {
-        let nodes = site.node_names(&instance.nodes).join(" ");
+    let step = |batch: &Batch| {
+        let services = site.process_names(&batch.nodes).join(" ");
         let commands =
-            ["stop", "up -d --no-build"].map(|subcommand| format!("docker compose {subcommand} {nodes}"));
-        (instance.name.clone(), commands.into())
+            ["stop", "up -d --no-build"].map(|subcommand| format!("docker compose {subcommand} {services}"));
+        (batch.name.clone(), commands.into())
     };
-    let mut steps: Vec<_> = site.instances.iter().map(step).collect();
+    let mut steps: Vec<_> = site.batches.iter().map(step).collect();
     let gateway = || ("the gateway".to_string(), vec!["docker compose up -d --no-build gateway".to_string()]);
     steps.extend(bundle.gateway.is_some().then(gateway));
-    update::put_script(site, &bundle, &site.fill(include_str!("compose.sh.in"), &values), &steps)?;
+    let places = site.fill(include_str!("compose.workers.sh.in"), &values);
+    let check = site.placement_check(&places, |process| format!("{}_{process}", site.name()));
+    update::put_script(site, &bundle, &(site.fill(include_str!("compose.sh.in"), &values) + &check), &steps)?;
     Ok(tag)
 }
 
@@ -114,8 +142,9 @@ fn limits(Resources { millicpus, memory, .. }: Resources) -> String {
     cpus.into_iter().chain(memory).collect()
 }
 
-/// The address of each node on the host, if any. The ports are consecutive, which lets clients follow a rescale.
-fn published(site: &Site<'_>) -> Result<Vec<SocketAddrV4>> {
+/// The address of each node on the host, if any. Workers get consecutive ports in the order of their first nodes, which
+/// lets clients follow a rescale.
+fn published(site: &Site<'_>, hosts: &[String]) -> Result<Vec<SocketAddrV4>> {
     let first = match site.installation.publish {
         Publish::From(first) => first,
         // `member add` passes the address in the clients' file on to the nodes.
@@ -125,30 +154,34 @@ fn published(site: &Site<'_>) -> Result<Vec<SocketAddrV4>> {
         }
         _ => return Ok(Vec::new()),
     };
-    let address = |node: NodeIndex| {
-        Some(SocketAddrV4::new(*first.ip(), u16::try_from(u32::from(first.port()) + node.0).ok()?))
+    let mut ports = BTreeMap::new();
+    let address = |worker: String| {
+        let next = usize::from(first.port()) + ports.len();
+        Some(SocketAddrV4::new(*first.ip(), u16::try_from(*ports.entry(worker).or_insert(next)).ok()?))
     };
-    site.nodes().into_iter().map(address).collect::<Option<_>>().ok_or_else(|| {
+    site.container_addresses(hosts).into_iter().map(address).collect::<Option<_>>().ok_or_else(|| {
         usage(format!(
             "there are fewer than {} ports from {first} on\n  help: set a lower port in `publish` under `[compose]`",
-            site.nodes().len()
+site.processes.iter().map(|process| process.workers.len()).sum::<usize>()
         ))
     })
 }
 
-/// The subnet, and the address of each node in it.
+/// The subnet, and the address of each process in it.
 fn network(site: &Site<'_>) -> Result<(String, Vec<String>)> {
     let (first, bits) = site.installation.subnet.unwrap_or_else(|| match &site.installation.name {
         Some(name) => (Ipv4Addr::new(10, 84, StableHasher::of_text(0, name) as u8, 0), 24),
         None => (Ipv4Addr::new(10, 83, 0, 0), 16),
     });
-    let offsets =
-        Vec::from_iter(site.nodes().iter().map(|node| node.0 / PER_BLOCK * 256 + node.0 % PER_BLOCK + FIRST));
+    let offsets = Vec::from_iter(
+        (0..site.processes.len() as u32).map(|index| index / PER_BLOCK * 256 + index % PER_BLOCK + FIRST),
+    );
     if offsets.last().is_some_and(|last| *last >= u32::MAX >> bits) {
         return Err(usage(format!(
-            "the subnet {first}/{bits} is too small for {} nodes\n  \
+            "the subnet {first}/{bits} is too small for {} {}\n  \
              help: set a larger `subnet` under `[compose]` in the deployment file",
-            offsets.len()
+            offsets.len(),
+            if site.has_workers() { "hosts" } else { "nodes" }
         )));
     }
     let hosts = offsets.iter().map(|offset| Ipv4Addr::from_bits(first.to_bits() + offset).to_string());

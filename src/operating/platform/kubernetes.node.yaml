@@ -12,4 +12,4 @@ spec:
     statefulset.kubernetes.io/pod-name: {host}
   ports:
     - name: node
-      port: 7000
+      port: 7000{ports}

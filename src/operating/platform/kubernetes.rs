@@ -1,23 +1,35 @@
-//! `anabranch deploy --target kubernetes`: StatefulSets, with a Service for each node and a disruption budget for each role.
+//! `anabranch deploy --target kubernetes`: StatefulSets, with a Service for each pod, and disruption budgets.
 
 use super::bundle::{Bundle, STORAGE_TLS};
-use super::{Instance, Site, shell_word, update, yaml_string};
+use super::{Batch, PORT, Site, shell_word, update, yaml_string};
 use crate::exit::{Result, usage};
 use anabranch::core::node::NodeIndex;
-use anabranch::deploy::Resources;
+use anabranch::deploy::{NodeProcess, Resources};
 
 /// A StatefulSet with a longer name gets no pods: the name of its revision would not fit a label.
 const MAX_SET_NAME: usize = 52;
 
+/// Keeps the pods of hosts on different machines, since the placement of nodes assumes that hosts fail independently.
+const AFFINITY: &str = "      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchExpressions:
+                  - key: app.kubernetes.io/name
+                    operator: In
+                    values: [{family}]
+";
+
 /// A StatefulSet: nodes whose names differ only in the final number. These are the nodes of a role, or of one instance
-/// if the role is partitioned.
-struct Set {
-    /// The role, or the original role if this is a part.
-    whole: u16,
+/// if the role is partitioned. With `workers`, a set has only the pod of one host.
+struct Set<'a> {
+    /// The name of the disruption budget: one for an original role with its parts, or one for all hosts.
+    budget: String,
     resources: Resources,
     prefix: String,
     name: String,
-    size: u32,
+    pods: &'a [NodeProcess],
     /// Whether Kubernetes may update the pods one by one. It cannot keep the parts of an instance together, and it
     /// would wait forever for a spare node of an earlier release to become ready.
     rolls: bool,
@@ -26,8 +38,7 @@ struct Set {
 /// Writes the files, and returns the shell functions of `update.sh`.
 pub(super) fn write(site: &Site<'_>) -> Result<String> {
     let sets = sets(site)?;
-    let pods: Vec<String> =
-        sets.iter().flat_map(|set| (0..set.size).map(|i| format!("{}-{i}", set.name))).collect();
+    let pods = Vec::from_iter(site.processes.iter().map(|process| pod(site, &process.name)));
     let bundle = Bundle::for_containers(site, &pods)?;
     bundle.write(site)?;
     let (image, revision) = site.put_image(&bundle)?;
@@ -39,22 +50,29 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
             content.lines().map(|line| if line.is_empty() { "\n".into() } else { format!("    {line}\n") }),
         );
     }
-    text.extend(pods.iter().map(|pod| site.fill(include_str!("kubernetes.node.yaml"), &[("host", pod)])));
-    for role in roles(site) {
-        let family: Vec<&Set> = sets.iter().filter(|set| set.whole == role[0].role).collect();
+    for (pod, process) in pods.iter().zip(&site.processes) {
+        let port = |worker: usize| {
+            format!("\n    - name: node-{worker}\n      port: {}", usize::from(PORT) + worker)
+        };
+        let ports = String::from_iter((1..process.workers.len()).map(port));
+        text += &site.fill(include_str!("kubernetes.node.yaml"), &[("host", pod), ("ports", &ports)]);
+    }
+    text += &site.fill(site.if_workers(include_str!("kubernetes.workers.yaml")), &[("guard", &guard(site))]);
+    for budget in budgets(site) {
+        let family = Vec::from_iter(sets.iter().filter(|set| set.budget == budget));
         let names = Vec::from_iter(family.iter().map(|set| &*set.name)).join(", ");
-        let budget = role_object(site, role[0].role);
         text +=
             &site.fill(include_str!("kubernetes.budget.yaml"), &[("budget", &budget), ("family", &names)]);
         let common = [
             ("family", &*names),
+            ("affinity", &site.fill(site.if_workers(AFFINITY), &[("family", &names)])),
             ("image", &yaml_string(&image)),
             ("revision", &revision),
             ("stamp", &update::stamp(site)),
         ];
         text.extend(family.iter().map(|set| stateful_set(site, &bundle, set, &common)));
     }
-    let (quoted, least) = (yaml_string(&image), |indent| resources(Resources::default(), indent));
+    let (quoted, least) = (yaml_string(&image), |indent| resources(Resources::default(), None, indent));
     if let Some(gateway) = &bundle.gateway {
         let port = gateway.port.to_string();
         let values =
@@ -67,25 +85,49 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     site.put("claim.yaml", &site.fill(include_str!("kubernetes.claim.yaml"), &values))?;
     let out = shell_word(&site.out().to_string_lossy());
     println!("docker build -t {} {out}    # then push it to the cluster's registry", shell_word(&image));
-    put_script(site, &bundle, &sets, &pods)
+    put_script(site, &bundle, &sets)
 }
 
 /// A container's requests and limits, as lines of YAML at `indent`. Without requests, its pod would be evicted first.
-fn resources(Resources { millicpus, memory, .. }: Resources, indent: usize) -> String {
+/// The default requests of a host's process grow with its `workers`.
+fn resources(
+    Resources { millicpus, memory, .. }: Resources,
+    workers: Option<usize>,
+    indent: usize,
+) -> String {
     let (cpu, memory) =
         (millicpus.map(|cpu| format!("  cpu: {cpu}m")), memory.map(|bytes| format!("  memory: {bytes}")));
     let (cpu, memory) = (cpu.as_deref(), memory.as_deref());
-    let requests = ["requests:", cpu.unwrap_or("  cpu: 50m"), memory.unwrap_or("  memory: 128Mi")];
+    let default_cpu = format!("  cpu: {}m", workers.map_or(50, |workers| 250 * workers));
+    let default_memory = format!("  memory: {}Mi", 128 * workers.unwrap_or(1));
+    let requests = ["requests:", cpu.unwrap_or(&default_cpu), memory.unwrap_or(&default_memory)];
     let limits = [cpu.or(memory).map(|_| "limits:"), cpu, memory].into_iter().flatten();
     requests.into_iter().chain(limits).map(|line| format!("\n{:indent$}{line}", "")).collect()
 }
 
-/// The instances of each original role.
-fn roles<'s>(site: &'s Site<'_>) -> impl Iterator<Item = &'s [Instance]> {
-    site.instances.chunk_by(|one, other| one.role == other.role)
+/// The names of all disruption budgets.
+fn budgets(site: &Site<'_>) -> Vec<String> {
+    let mut all = Vec::from_iter(site.instances.iter().map(|instance| budget(site, instance.role)));
+    all.dedup();
+    all
 }
 
-pub(super) fn object(site: &Site<'_>, words: &str) -> String {
+/// The disruption budget that covers the nodes of an original role.
+fn budget(site: &Site<'_>, role: u16) -> String {
+    if site.has_workers() { object(site, "hosts") } else { role_object(site, role) }
+}
+
+/// The pod of the process with this name.
+pub(super) fn pod(site: &Site<'_>, process: &str) -> String {
+    object(site, process) + site.if_workers("-0")
+}
+
+/// The name of the claim in `kubernetes.workers.yaml`. It looks like that of a node, but none has three numbers.
+fn guard(site: &Site<'_>) -> String {
+    format!("data-{}-0-0-0", role_object(site, 0))
+}
+
+fn object(site: &Site<'_>, words: &str) -> String {
     format!("{}-{}", site.name(), words.replace(['_', '.'], "-").to_lowercase())
 }
 
@@ -94,31 +136,41 @@ fn role_object(site: &Site<'_>, role: u16) -> String {
 }
 
 /// All sets, in the order of their nodes.
-fn sets(site: &Site<'_>) -> Result<Vec<Set>> {
-    let mut sets = Vec::new();
-    for ((number, role), info) in (0..).zip(&site.deployment.roles).zip(site.protocol.role_infos) {
-        let whole = info.whole.unwrap_or(number);
-        let rolls =
-            role.spare == 0 && site.instances.iter().any(|one| one.role == whole && one.nodes.len() == 1);
-        let resources = site.resources(number);
-        let set =
-            |prefix: String, size| Set { whole, resources, name: object(site, &prefix), prefix, size, rolls };
-        match role.partitions {
-            1 => sets.push(set(role.name.clone(), role.instances)),
-            n => sets.extend((0..role.instances).map(|instance| set(format!("{}.{instance}", role.name), n))),
-        }
+fn sets<'s>(site: &'s Site<'_>) -> Result<Vec<Set<'s>>> {
+    // Without `workers`, the name of a process ends in the number of its pod.
+    let prefix = |process: &NodeProcess| match process.name.rsplit_once('.') {
+        Some((prefix, _)) => prefix.to_string(),
+        None => process.name.clone(),
+    };
+    let (layout, mut sets) = (site.deployment.layout(), Vec::new());
+    for pods in site.processes.chunk_by(|one, other| prefix(one) == prefix(other)) {
+        let role = layout.position(pods[0].workers[0][0]).expect("a node of the layout").role;
+        let whole = site.protocol.role_infos[usize::from(role)].whole.unwrap_or(role);
+        let rolls = !site.has_workers()
+            && site.deployment.roles[usize::from(role)].spare == 0
+            && site.instances.iter().any(|one| one.role == whole && one.nodes.len() == 1);
+        let (prefix, resources) = (prefix(&pods[0]), site.resources(role));
+        sets.push(Set {
+            budget: budget(site, whole),
+            resources,
+            name: object(site, &prefix),
+            prefix,
+            pods,
+            rolls,
+        });
     }
     match sets.iter().find(|set| set.name.len() > MAX_SET_NAME) {
         Some(set) => Err(usage(format!(
             "Kubernetes creates no pods for `{}`, whose name has more than {MAX_SET_NAME} characters\n  \
-             help: set a shorter `installation` in the deployment file",
-            set.name
+             help: set a shorter `installation`{} in the deployment file",
+            set.name,
+            site.if_workers(" or host name")
         ))),
         None => Ok(sets),
     }
 }
 
-fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set, common: &[(&str, &str)]) -> String {
+fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set<'_>, common: &[(&str, &str)]) -> String {
     let name = site.name();
     let item = |indent: usize, key: &str, directory: &str| {
         format!("\n{0:indent$}- key: {key}.pem\n{0:indent$}  path: {directory}/{key}.pem", "")
@@ -136,33 +188,34 @@ fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set, common: &[(&str, &s
         );
         volumes +=
             &format!("\n{0:8}- name: tls\n{0:10}secret:\n{0:12}secretName: {name}-tls\n{0:12}items:", "");
-        for pod in 0..set.size {
-            volumes.extend(
-                ["authority", &format!("{}.{pod}", set.prefix)]
-                    .map(|key| item(14, key, &format!("pod-{pod}"))),
-            );
+        for (pod, process) in set.pods.iter().enumerate() {
+            let keys = ["authority".to_string()].into_iter().chain(site.node_names(&process.nodes()));
+            volumes.extend(keys.map(|key| item(14, &key, &format!("pod-{pod}"))));
         }
     }
     // `null` removes the default of an existing set, which `OnDelete` does not allow.
     let strategy =
         if set.rolls { "" } else { "\n  updateStrategy:\n    type: OnDelete\n    rollingUpdate: null" };
-    let size = set.size.to_string();
+    let (size, workers) = (set.pods.len().to_string(), site.has_workers().then(|| set.pods[0].workers.len()));
+    let argument =
+        if site.has_workers() { pod(site, &set.prefix) } else { format!("{}.$(NUMBER)", set.prefix) };
     let own = [
         ("set", &*set.name),
         ("size", &size),
-        ("prefix", &set.prefix),
+        ("argument", &argument),
         ("strategy", strategy),
-        ("resources", &resources(set.resources, 12)),
+        ("resources", &resources(set.resources, workers, 12)),
         ("mounts", &mounts),
         ("volumes", &volumes),
     ];
     site.fill(include_str!("kubernetes.set.yaml"), &[common, &own].concat())
 }
 
-fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -> Result<String> {
-    let pods_of =
-        |nodes: &[NodeIndex]| Vec::from_iter(nodes.iter().map(|node| &*pods[node.0 as usize])).join(" ");
-    let names = |keep: &dyn Fn(&Set) -> bool| {
+fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set<'_>]) -> Result<String> {
+    let pods_of = |nodes: &[NodeIndex]| {
+        Vec::from_iter(site.process_names(nodes).into_iter().map(|name| pod(site, name))).join(" ")
+    };
+    let names = |keep: &dyn Fn(&Set<'_>) -> bool| {
         Vec::from_iter(sets.iter().filter(|set| keep(set)).map(|set| &*set.name)).join(" ")
     };
     let (certificates, mut secrets) = (bundle.certificates(site, &site.nodes()), String::new());
@@ -177,29 +230,39 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
         let flags: String = gateway.files().map(|file| format!(" --from-file={file}")).collect();
         secrets += &format!("\n    put_secret {}-gateway{flags}", site.name());
     }
-    let (spare, present): (Vec<_>, Vec<_>) =
-        site.nodes().into_iter().partition(|node| site.deployment.is_spare(*node));
+    let (spare, present): (Vec<_>, Vec<_>) = site
+        .processes
+        .iter()
+        .map(NodeProcess::nodes)
+        .partition(|nodes| nodes.iter().all(|&node| site.deployment.is_spare(node)));
+    // Claims of single nodes count too, so that adding `workers` founds no node again.
+    let roles =
+        site.protocol.roles.join("|").replace('_', "-").to_lowercase() + site.if_workers("|host-[a-z0-9-]+");
+    let skip = format!("/{}$/d; ", guard(site));
     let values = [
         ("secrets", &*secrets),
-        ("roles", &site.protocol.roles.join("|").replace('_', "-").to_lowercase()),
+        ("roles", &roles),
+        ("skip", site.if_workers(&skip)),
         (
             "files",
             &Vec::from_iter(bundle.texts.iter().map(|(file, _)| format!("--from-file={file}"))).join(" "),
         ),
-        ("pods", &pods_of(&present)),
-        ("spare", &pods_of(&spare)),
+        ("pods", &pods_of(&present.concat())),
+        ("spare", &pods_of(&spare.concat())),
         ("rolling", &names(&|set| set.rolls)),
-        ("parts", &names(&|set| set.name != role_object(site, set.whole))),
+        ("parts", &names(&|set| set.name != set.budget && !site.has_workers())),
     ];
-    let mut steps = Vec::new();
-    for role in roles(site) {
-        match sets.iter().find(|set| set.whole == role[0].role && set.rolls) {
-            Some(set) => steps.push((format!("each {}", set.prefix), vec![format!("roll {}", set.name)])),
-            None => steps.extend(
-                role.iter().map(|one| (one.name.clone(), vec![format!("recreate {}", pods_of(&one.nodes))])),
-            ),
+    let step = |batch: &Batch| {
+        let has_batch = |set: &&Set<'_>| set.pods.iter().any(|pod| pod.workers[0] == batch.nodes);
+        match sets.iter().filter(|set| set.rolls).find(has_batch) {
+            Some(set) => (format!("each {}", set.prefix), vec![format!("roll {}", set.name)]),
+            None => (batch.name.clone(), vec![format!("recreate {}", pods_of(&batch.nodes))]),
         }
-    }
-    let functions = site.fill(include_str!("kubernetes.sh.in"), &values);
+    };
+    let mut steps = Vec::from_iter(site.batches.iter().map(step));
+    steps.dedup();
+    let places = site.fill(include_str!("kubernetes.workers.sh.in"), &[]);
+    let check = site.placement_check(&places, |process| format!("data-{}", pod(site, process)));
+    let functions = site.fill(include_str!("kubernetes.sh.in"), &values) + &check;
     update::put_script(site, bundle, &functions, &steps).map(|()| functions)
 }

@@ -47,7 +47,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-      topologySpreadConstraints:
+{affinity}      topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -62,7 +62,7 @@ spec:
           args:
             - node
             - /etc/anabranch/deployment.toml
-            - {prefix}.$(NUMBER)
+            - {argument}
             - "--listen=[::]:7000"
             - --log=json
           envFrom:

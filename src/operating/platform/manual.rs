@@ -5,6 +5,7 @@ use crate::args::Target;
 use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::operating::conversion::Task;
 use anabranch::core::data::StableHasher;
+use anabranch::deploy::NodeProcess;
 use anabranch::rescale::{Host, Stopped};
 use anyhow::Context;
 use std::collections::BTreeMap;
@@ -50,12 +51,13 @@ pub(super) fn rescale(site: &Site<'_>, target: Target, task: &Task<'_>) -> Resul
 }
 
 fn kubernetes_steps(site: &Site<'_>) -> String {
-    let pair = |node: &String| format!("data-{}={node}", kubernetes::object(site, node));
-    let new = Vec::from_iter(site.node_names(&site.nodes()).iter().map(pair)).join(" ");
+    let pair =
+        |process: &NodeProcess| format!("data-{}={}", kubernetes::pod(site, &process.name), process.name);
+    let new = Vec::from_iter(site.processes.iter().map(pair)).join(" ");
     site.fill(include_str!("kubernetes.rescale.sh.in"), &[("claims", &new)])
 }
 
-/// Converts the directories in `volumes`: one for each host under systemd, or one for each node.
+/// Converts the directories in `volumes`: one for each host under systemd, or one for each pod.
 fn convert(site: &Site<'_>, target: Target, task: &Task<'_>, volumes: &Path) -> Result {
     let unreadable = || format!("{} cannot be read", volumes.display());
     let mut nodes: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -70,7 +72,7 @@ fn convert(site: &Site<'_>, target: Target, task: &Task<'_>, volumes: &Path) -> 
         Target::Systemd => {
             nodes.extend(site.hosts()?.into_iter().map(|host| (host.name, site.node_names(&host.nodes))))
         }
-        _ => nodes.extend(site.node_names(&site.nodes()).into_iter().map(|node| (node.clone(), vec![node]))),
+        _ => nodes.extend(site.processes.iter().map(|one| (one.name.clone(), site.node_names(&one.nodes())))),
     }
     let change = task.change;
     let host = |(name, new): (String, _)| {

@@ -2,15 +2,16 @@
 //!
 //! Serving instances are restarted one at a time, with all their parts, each once the previous one is ready again. The
 //! same command therefore performs a rolling update to a new program or deployment file. It stops at the first instance
-//! that fails to become ready.
+//! that fails to become ready. With `workers`, hosts take the place of instances.
 
+mod moved;
 mod remote;
 mod rescale;
 
 pub(super) use rescale::rescale;
 
 use super::bundle::{self, Bundle};
-use super::{Instance, Site, update};
+use super::{Batch, Site, update};
 use crate::exit::{Result, describe, usage};
 use anabranch::control::Control;
 use anabranch::core::node::NodeIndex;
@@ -26,7 +27,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn run(site: &Site<'_>) -> Result<()> {
     let mut hosts: Vec<Remote<'_>> = site.hosts()?.into_iter().map(|host| Remote::new(site, host)).collect();
     let (chosen, is_all) = (chosen(site)?, site.args.nodes.is_empty());
-    hosts.retain(|remote| is_all || chosen.iter().any(|instance| !remote.host.nodes_of(instance).is_empty()));
+    hosts.retain(|remote| is_all || chosen.iter().any(|batch| !remote.host.nodes_of(batch).is_empty()));
     if site.args.stop {
         return stop(site, &hosts, (!is_all).then_some(&chosen));
     }
@@ -37,6 +38,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
     // Nothing is stopped before every host has the new files, and the new program has accepted its data.
     hosts.iter_mut().try_for_each(Remote::lock)?;
     hosts.iter_mut().try_for_each(|host| host.upload(&bundle, "rm -rf previous"))?;
+    moved::check(site, &hosts)?;
     hosts.iter().try_for_each(Remote::check_data)?;
     let is_compatible = hosts.iter().all(|host| runs_compatible_version(site, host));
     let is_new = hosts.iter().all(|host| !host.is_used);
@@ -59,20 +61,32 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
         hosts.iter().try_for_each(Remote::init)?;
     }
     // Restart the instances that are down first: that costs no availability, and the others may be waiting for them.
-    let (up, down): (Vec<&Instance>, Vec<&Instance>) =
-        chosen.iter().partition(|instance| instance.nodes.iter().all(|&node| is_ready(site, node)));
+    let ready = Vec::from_iter(
+        chosen.iter().flat_map(|one| one.nodes.iter().copied()).filter(|&node| is_ready(site, node)),
+    );
+    let is_whole = |nodes: &[NodeIndex]| nodes.iter().all(|node| ready.contains(node));
+    // A host serves as long as one of its nodes does.
+    let serves = |one: &&Batch| match site.has_workers() {
+        true => one.nodes.iter().any(|node| ready.contains(node)),
+        false => is_whole(&one.nodes),
+    };
+    let (mut up, down): (Vec<&Batch>, Vec<&Batch>) = chosen.iter().copied().partition(serves);
+    up.sort_by_key(|one| {
+        one.nodes.iter().all(|node| ready.contains(node) || site.deployment.is_spare(*node))
+    });
     // A spare node is not ready until it has joined.
-    let is_awaited =
-        |node: &NodeIndex| !site.deployment.is_spare(*node) || up.iter().any(|one| one.nodes.contains(node));
+    let has_joined =
+        |node: &NodeIndex| site.instances.iter().any(|one| one.nodes.contains(node) && is_whole(&one.nodes));
+    let is_awaited = |node: &NodeIndex| !site.deployment.is_spare(*node) || has_joined(node);
     for step in [&down[..]].into_iter().chain(up.chunks(1)) {
         let stopped: Vec<_> = hosts.iter_mut().map(|host| host.stop(step)).collect::<Result<_>>()?;
         let started = Instant::now();
-        for (host, instances) in hosts.iter().zip(&stopped) {
-            host.start(instances)?;
+        for (host, batches) in hosts.iter().zip(&stopped) {
+            host.start(batches)?;
         }
-        for (remote, instances) in hosts.iter().zip(&stopped) {
+        for (remote, batches) in hosts.iter().zip(&stopped) {
             let nodes: Vec<NodeIndex> =
-                instances.iter().flat_map(|one| remote.host.nodes_of(one)).filter(is_awaited).collect();
+                batches.iter().flat_map(|one| remote.host.nodes_of(one)).filter(is_awaited).collect();
             if !nodes.is_empty() {
                 wait(site, remote, &nodes, started)?;
                 println!("{}: {} ready", remote.host.name, site.node_names(&nodes).join(", "));
@@ -82,22 +96,23 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
     hosts.iter().filter(|_| is_all).try_for_each(restart_gateway)
 }
 
-/// The instances that the command line names, directly or by one of their nodes. All of them by default.
-fn chosen<'a>(site: &'a Site<'a>) -> Result<Vec<&'a Instance>> {
+/// The batches that the command line names, directly or by an instance or node in them. All of them by default.
+fn chosen<'a>(site: &'a Site<'a>) -> Result<Vec<&'a Batch>> {
     let mut nodes = Vec::new();
     for name in &site.args.nodes {
-        match site.instances.iter().find(|instance| instance.name == *name) {
-            Some(instance) => nodes.extend(&instance.nodes),
+        let batch = site.batches.iter().find(|one| one.name == *name).map(|one| &one.nodes);
+        match batch.or(site.instances.iter().find(|one| one.name == *name).map(|one| &one.nodes)) {
+            Some(named) => nodes.extend(named),
             None => nodes.extend(crate::deployment::nodes(site.deployment, Some(name))?),
         }
     }
-    let is_chosen = |one: &&Instance| nodes.is_empty() || one.nodes.iter().any(|node| nodes.contains(node));
-    Ok(site.instances.iter().filter(is_chosen).collect())
+    let is_chosen = |one: &&Batch| nodes.is_empty() || one.nodes.iter().any(|node| nodes.contains(node));
+    Ok(site.batches.iter().filter(is_chosen).collect())
 }
 
 /// Starts what is not running on `hosts`, because other hosts are `unreachable`: a restart could then cost a majority.
 /// Returns the error that says so.
-fn start_stopped(hosts: &[Remote<'_>], chosen: &[&Instance], unreachable: &[String]) -> anyhow::Error {
+fn start_stopped(hosts: &[Remote<'_>], chosen: &[&Batch], unreachable: &[String]) -> anyhow::Error {
     let mut problems = unreachable.to_vec();
     for remote in hosts {
         let here = Vec::from_iter(chosen.iter().copied().filter(|one| !remote.host.nodes_of(one).is_empty()));
@@ -124,8 +139,8 @@ fn restart_gateway(remote: &Remote<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Stops some instances, or everything, on all hosts that can be reached.
-fn stop(site: &Site<'_>, hosts: &[Remote<'_>], only: Option<&Vec<&Instance>>) -> Result<()> {
+/// Stops some batches, or everything, on all hosts that can be reached.
+fn stop(site: &Site<'_>, hosts: &[Remote<'_>], only: Option<&Vec<&Batch>>) -> Result<()> {
     let mut problems = Vec::new();
     for remote in hosts {
         let (stopped, nodes) = match only {
@@ -184,12 +199,13 @@ fn wait(site: &Site<'_>, remote: &Remote<'_>, nodes: &[NodeIndex], started: Inst
     while let Some(&node) = nodes.iter().find(|&&node| !stats(site, node).is_some_and(is_ours)) {
         if Instant::now() > until {
             bail!(
-                "{} on {} is not ready after {} s, so no further instance was restarted\n  \
+                "{} on {} is not ready after {} s, so no further {} was restarted\n  \
                  help: if you have changed an address, run `member move` first, or stop all nodes with `--stop`. \
                  The log output is in `{}/log` on that host\n{}",
                 site.deployment.node_name(node),
                 remote.host.name,
                 READY_TIMEOUT.as_secs(),
+                if site.has_workers() { "host" } else { "instance" },
                 remote.directory,
                 remote.log_tail().unwrap_or_default().trim_end()
             );

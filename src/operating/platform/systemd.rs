@@ -1,11 +1,12 @@
 //! `anabranch deploy --target systemd`: a template unit, and a script that installs it on the hosts over SSH.
 
-use super::bundle::Bundle;
+use super::bundle::{Bundle, hosts_of};
 use super::gateway::Gateway;
-use super::{Host, Instance, Site, shell_word, update};
+use super::{Batch, Host, Site, shell_word, update};
 use crate::exit::Result;
 use anabranch::core::node::NodeIndex;
-use anabranch::deploy::Resources;
+use anabranch::deploy::{NodeProcess, Resources};
+use std::collections::BTreeSet;
 
 const GATEWAY: &str = "{path} gateway /etc/anabranch/{name}/gateway/deployment.toml";
 
@@ -28,16 +29,17 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         None => format!("/usr/local/bin/{program}"),
     };
     let (path, program, unit) = (shell_word(&path), shell_word(&program), format!("{name}@.service"));
-    let node = site.deployment.node_name(NodeIndex(0));
+    let process = if site.has_workers() { "host" } else { "node" };
     let common = limits(site.installation.resources);
-    let values = [("node", &*node), ("path", &path), ("limits", &common)];
+    let values =
+        [("process", process), ("node", &*site.processes[0].name), ("path", &path), ("limits", &common)];
     site.put(&unit, &site.fill(include_str!("systemd.service"), &values))?;
     if bundle.gateway.is_some() {
         // A unit file with an instance in its name replaces the template for that instance.
         let template = include_str!("systemd.service")
             .replace("{path} node /etc/anabranch/{name}/deployment.toml %i", GATEWAY);
         let text = site.fill(
-            &template.replace("A node of", "The gateway of"),
+            &template.replace("A {process} of", "The gateway of"),
             &[("node", "gateway"), ("path", &path), ("limits", "AmbientCapabilities=CAP_NET_BIND_SERVICE\n")],
         );
         site.put(&format!("{name}@gateway.service"), &text)?;
@@ -45,7 +47,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     site.put("stamp", &update::stamp(site))?;
 
     let units = |nodes: &[NodeIndex]| {
-        Vec::from_iter(site.node_names(nodes).iter().map(|node| format!("{name}@{node}"))).join(" ")
+        Vec::from_iter(site.process_names(nodes).iter().map(|process| format!("{name}@{process}"))).join(" ")
     };
     let files = |host: &Host| {
         let certificates = bundle.certificates(site, &host.nodes).into_iter().map(|(name, _)| name);
@@ -57,11 +59,11 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         let gateway = if host.has_gateway { format!(" {name}@gateway") } else { String::new() };
         format!("{}{gateway}", units(&host.nodes)).trim_start().to_string()
     };
-    let drop_in = |node: NodeIndex| {
-        let own = Some(limits(site.resources(site.role_of(node)))).filter(|own| *own != common)?;
-        Some(format!("limit {} {}\n", site.deployment.node_name(node), own.trim_end().replace('\n', " ")))
+    let drop_in = |process: &NodeProcess| {
+        let own = Some(limits(site.resources_of(process))).filter(|own| *own != common)?;
+        Some(format!("limit {} {}\n", process.name, own.trim_end().replace('\n', " ")))
     };
-    let drop_ins = String::from_iter(site.nodes().into_iter().filter_map(drop_in));
+    let drop_ins = String::from_iter(site.processes.iter().filter_map(drop_in));
     let values = [("program", &*program), ("path", &path), ("limits", &drop_ins)];
     let install = site.fill(include_str!("systemd.install.sh.in"), &values);
     site.put("install.sh", &install)?;
@@ -103,25 +105,29 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
             &each(&|host, name| format!("on {name} systemctl enable --now {}", all_units(host)), "\n    "),
         ),
     ];
-    let step = |instance: &Instance| {
+    let step = |batch: &Batch| {
         let mut commands = Vec::new();
         for subcommand in ["stop", "enable --now"] {
-            for host in hosts.iter().filter(|host| !host.nodes_of(instance).is_empty()) {
+            for host in hosts.iter().filter(|host| !host.nodes_of(batch).is_empty()) {
                 commands.push(format!(
                     "on {} systemctl {subcommand} {}",
                     shell_word(&host.name),
-                    units(&host.nodes_of(instance))
+                    units(&host.nodes_of(batch))
                 ));
             }
         }
-        (instance.name.clone(), commands)
+        (batch.name.clone(), commands)
     };
-    let mut steps: Vec<_> = site.instances.iter().map(step).collect();
+    let mut steps: Vec<_> = site.batches.iter().map(step).collect();
     for host in hosts.iter().filter(|host| host.has_gateway) {
         let command =
             |subcommand| format!("on {} systemctl {subcommand} {name}@gateway", shell_word(&host.name));
         steps.push(("the gateway".into(), ["enable", "restart"].map(command).into()));
     }
-    let functions = site.fill(include_str!("systemd.sh.in"), &values);
+    let written = site.deployment.roles.iter().flat_map(|role| hosts_of(&site.source, &role.name));
+    let written = Vec::from_iter(BTreeSet::from_iter(written)).join(" ");
+    let places = site.fill(include_str!("systemd.workers.sh.in"), &[("written", &written)]);
+    let functions =
+        site.fill(include_str!("systemd.sh.in"), &values) + &site.placement_check(&places, str::to_string);
     update::put_script(site, &bundle, &functions, &steps).map(|()| functions)
 }

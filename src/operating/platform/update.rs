@@ -4,7 +4,7 @@
 //! versions that its deployment file declares compatible. Comparing stamps needs no connection to the nodes.
 
 use super::bundle::Bundle;
-use super::{Site, shell_word};
+use super::{Site, shell_word, workers};
 use crate::exit::Result;
 use anabranch::core::data::StableHasher;
 use anabranch::core::link::hello::{Dialler, layout_hash};
@@ -29,6 +29,14 @@ pub(super) fn stamp(site: &Site<'_>) -> String {
         .subnet
         .iter()
         .for_each(|(first, bits)| agreed.word(u64::from(first.to_bits()) << 8 | u64::from(*bits)));
+    if site.has_workers() {
+        agreed.word(StableHasher::of_text(0, "workers"));
+        // The addresses of containers follow from the placement.
+        if workers::has_containers(site.args.target) {
+            let names = Vec::from_iter(site.processes.iter().map(|process| process.name.clone()));
+            agreed.word(StableHasher::of_text(0, &site.container_addresses(&names).join(" ")));
+        }
+    }
     let words =
         [agreed.finish(), protocol.fingerprint].into_iter().chain(deployment.compatible.iter().copied());
     words.map(|word| format!("{word:016x}")).collect::<Vec<_>>().join(" ")
@@ -55,7 +63,10 @@ pub(super) fn put_script(
     let commands: String = steps.iter().map(step).collect();
     let certificates =
         Vec::from_iter(bundle.certificates(site, &site.nodes()).into_iter().map(|(file, _)| file)).join(" ");
+    let (batch, parts) = if site.has_workers() { ("host", "nodes") } else { ("instance", "parts") };
     let values = [
+        ("batch", batch),
+        ("parts", parts),
         ("certificates", &*certificates),
         ("stamp", &*stamp(site)),
         ("functions", functions),
@@ -71,7 +82,7 @@ pub(super) fn put_script(
         "# That installs the nodes. If nodes of an incompatible version run, it stops all of them first."
     );
     println!(
-        "# If compatible ones run, it updates one instance at a time, and waits until all nodes are ready:"
+        "# If compatible ones run, it updates one {batch} at a time, and waits until all nodes are ready:"
     );
     for (what, commands) in steps {
         println!("#   {what}: {}", commands.join("; "));

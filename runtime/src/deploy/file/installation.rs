@@ -22,7 +22,7 @@ pub struct Installation {
     pub gateway: Option<GatewaySettings>,
     /// `publish` of `[compose]`.
     pub publish: Publish,
-    /// `[resources]`: the limits of every node.
+    /// `[resources]`: the limits of every process.
     pub resources: Resources,
     /// `[roles.NAME.resources]`, by role.
     pub role_resources: BTreeMap<String, Resources>,
@@ -36,7 +36,7 @@ pub enum Publish {
     Default,
     /// No port is published.
     Off,
-    /// The first node is published at this address, and the others at the following ports.
+    /// The first worker is published at this address, and the others at the following ports.
     From(SocketAddrV4),
 }
 
@@ -88,6 +88,19 @@ impl Parser<'_> {
         compose.into_iter().for_each(|table| self.known(table, "[compose]", &["subnet", "publish"]));
         let roles = table_of(top, "roles").into_iter().flat_map(entries);
         let roles = roles.filter_map(|(name, role)| Some((name.get(), role.as_table_like()?)));
+        let roles = Vec::from_iter(roles);
+        for (name, role) in roles.iter().filter(|_| top.contains_key("workers")) {
+            if let Some((key, _)) = role.get_key_value("resources") {
+                let message = format!(
+                    "`{name}` cannot have `resources`: with `workers`, its nodes share a process with others"
+                );
+                self.error(
+                    key.span(),
+                    message,
+                    Some("set the limits of each host's process under `[resources]`".into()),
+                );
+            }
+        }
         Installation {
             name: self.installation_name(top),
             environment: self.environment(top),
@@ -95,7 +108,10 @@ impl Parser<'_> {
             gateway: self.gateway(top),
             publish: compose.map_or(Publish::Default, |table| self.publish(table)),
             resources: self.resources(top),
-            role_resources: roles.map(|(name, role)| (name.to_string(), self.resources(role))).collect(),
+            role_resources: roles
+                .into_iter()
+                .map(|(name, role)| (name.to_string(), self.resources(role)))
+                .collect(),
         }
     }
 

@@ -7,7 +7,7 @@ use toml_edit::Item;
 const FEWEST_MILLICPUS: u64 = 10;
 const LEAST_MEMORY: u64 = 6 << 20;
 
-/// The limits of one node, which a deployment target applies.
+/// The limits of one process, which a deployment target applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Resources {

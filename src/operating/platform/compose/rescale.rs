@@ -9,7 +9,7 @@ use crate::operating::platform::bundle::{STORAGE, STORAGE_TLS};
 use crate::operating::platform::{Site, update};
 use anabranch::rescale::{Host, Link, Service, SupervisorError};
 use anyhow::anyhow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::absolute;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -30,22 +30,24 @@ pub(in crate::operating::platform) fn rescale(site: &Site<'_>, task: &Task<'_>) 
     task.perform(hosts, &containers)
 }
 
-/// One agent for each volume of the project. Creates those of the new nodes.
+/// One agent for each volume of the project. Creates those of the new processes.
 fn agents<'a>(site: &Site<'_>, task: &Task<'_>, project: &str, image: &str) -> Result<Vec<Host<'a>>> {
     let (label, prefix) = (format!("com.docker.compose.project={project}"), format!("{project}_"));
     let listed = docker(&["volume", "ls", "--quiet", "--filter", &format!("label={label}")])?;
     let mut volumes =
         BTreeSet::from_iter(listed.lines().filter_map(|name| name.strip_prefix(&prefix)).map(String::from));
-    let new = if task.args.check { Vec::new() } else { site.node_names(&site.nodes()) };
-    for node in new.iter().filter(|node| volumes.insert(node.to_string())) {
-        let own = format!("com.docker.compose.volume={node}");
-        docker(&["volume", "create", "--label", &label, "--label", &own, &format!("{prefix}{node}")])?;
+    let new = site.processes.iter().filter(|_| !task.args.check);
+    let new =
+        BTreeMap::from_iter(new.map(|process| (process.name.clone(), site.node_names(&process.nodes()))));
+    for volume in new.keys().filter(|volume| volumes.insert(volume.to_string())) {
+        let own = format!("com.docker.compose.volume={volume}");
+        docker(&["volume", "create", "--label", &label, "--label", &own, &format!("{prefix}{volume}")])?;
     }
     let mounts =
-        Vec::from_iter(volumes.iter().map(|node| format!("--volume={prefix}{node}:/volumes/{node}")));
+        Vec::from_iter(volumes.iter().map(|volume| format!("--volume={prefix}{volume}:/volumes/{volume}")));
     let (mounts, paths) = (
         Vec::from_iter(mounts.iter().map(String::as_str)),
-        volumes.iter().map(|node| format!("/volumes/{node}")),
+        volumes.iter().map(|volume| format!("/volumes/{volume}")),
     );
     let paths = Vec::from_iter(paths);
     if !paths.is_empty() {
@@ -65,8 +67,8 @@ fn agents<'a>(site: &Site<'_>, task: &Task<'_>, project: &str, image: &str) -> R
     }
     command.args([image, "rescale", "/etc/anabranch/deployment.toml", "--agent"]);
     let link = Arc::new(Mutex::new(Link::spawn("docker", command)?));
-    let host = |(node, path): (String, String)| {
-        Host::remote(link.clone(), Some(path.into()), Vec::from_iter(new.contains(&node).then_some(node)))
+    let host = |(volume, path): (String, String)| {
+        Host::remote(link.clone(), Some(path.into()), new.get(&volume).cloned().unwrap_or_default())
     };
     Ok(volumes.into_iter().zip(paths).map(host).collect())
 }

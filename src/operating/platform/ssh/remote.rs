@@ -1,12 +1,13 @@
 //! An installation's directory on one host, and the supervisors that run there.
 //!
 //! The directory holds the program, the bundle and the nodes' data. Each instance with nodes on the host has a
-//! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. The gateway has
-//! `pid.gateway`. A host needs only a shell with the usual tools, and `flock`.
+//! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. With `workers`, there
+//! is one supervisor, named [`WHOLE_HOST`]. The gateway has `pid.gateway`. A host needs only a shell with the usual
+//! tools, and `flock`.
 
 use crate::exit::{Result, usage};
 use crate::operating::platform::bundle::{Bundle, PRIVATE, STORAGE_TLS};
-use crate::operating::platform::{Host, Instance, Site, gateway, update};
+use crate::operating::platform::{Batch, Host, Site, gateway, update};
 use anyhow::{Context, anyhow, bail};
 use std::fs::{DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};
@@ -21,6 +22,9 @@ const OPTIONS: [&str; 4] =
 
 /// The exit code with which `ssh` reports its own failure.
 const SSH_FAILED: i32 = 255;
+
+/// The name of the supervisor of a host's process. Like that of an instance, it matches the pattern `*.*`.
+const WHOLE_HOST: &str = "host.all";
 
 /// Shell functions that take pid files. After a reboot, a pid may belong to another process.
 const FUNCTIONS: &str = r#"running() {
@@ -70,19 +74,21 @@ pub(super) struct Remote<'a> {
     pub had_gateway: bool,
     /// Whether anything was installed or had data at the upload.
     pub is_used: bool,
+    /// The deployment file that was installed at the upload, or an empty text.
+    pub installed: String,
     /// The process that holds the directory's lock until its input ends.
     lock: Option<Child>,
     /// The directory for the socket of the shared connection. Its path must be short.
     sockets: Option<PathBuf>,
-    /// The instances with nodes here that have not been restarted yet.
-    outdated: Vec<&'a Instance>,
+    /// The batches with nodes here that have not been restarted yet.
+    outdated: Vec<&'a Batch>,
 }
 
 impl<'a> Remote<'a> {
     pub fn new(site: &'a Site<'a>, host: Host) -> Remote<'a> {
         let name = site.installation.name.as_ref().unwrap_or(&site.deployment.name);
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
-        let outdated = site.instances.iter().filter(|instance| !host.nodes_of(instance).is_empty()).collect();
+        let outdated = site.batches.iter().filter(|batch| !host.nodes_of(batch).is_empty()).collect();
         let sockets = PathBuf::from(format!("/tmp/anabranch-ssh-{:x}", RandomState::new().hash_one(0)));
         Remote {
             site,
@@ -91,6 +97,7 @@ impl<'a> Remote<'a> {
             stamps: Vec::new(),
             had_gateway: false,
             is_used: false,
+            installed: String::new(),
             lock: None,
             sockets: DirBuilder::new().mode(0o700).create(&sockets).ok().map(|()| sockets),
             outdated,
@@ -191,6 +198,7 @@ impl<'a> Remote<'a> {
             done
             for file in deployment.toml data/*/node; do if [ -e "$file" ]; then echo used; fi; done
             if running pid.gateway; then echo gateway; fi
+            if [ -e deployment.toml ]; then sed 's/^/file=/' deployment.toml; echo; fi
             for file in pid.*.*; do
                 if running "$file"; then echo "stamp=$(cat "stamp${{file#pid}}" 2>/dev/null)"; fi
             done"#,
@@ -199,7 +207,36 @@ impl<'a> Remote<'a> {
         self.had_gateway = output.lines().any(|line| line == "gateway");
         self.stamps =
             output.lines().filter_map(|line| line.strip_prefix("stamp=")).map(String::from).collect();
+        self.installed =
+            Vec::from_iter(output.lines().filter_map(|line| line.strip_prefix("file="))).join("\n");
         Ok(())
+    }
+
+    /// The nodes that have a data directory here.
+    pub fn data_directories(&self) -> Result<Vec<String>> {
+        let output =
+            self.script(r#"for file in data/*/node; do if [ -e "$file" ]; then echo "$file"; fi; done"#)?;
+        Ok(output
+            .lines()
+            .filter_map(|line| line.strip_prefix("data/")?.strip_suffix("/node"))
+            .map(String::from)
+            .collect())
+    }
+
+    /// Whether a supervisor runs here.
+    pub fn runs_anything(&self) -> Result<bool> {
+        let output =
+            self.script(r#"for file in pid.*.*; do if running "$file"; then echo running; fi; done"#)?;
+        Ok(output.lines().any(|line| line == "running"))
+    }
+
+    /// The pid files of the supervisors that may run `batches` here, each after a space.
+    fn pid_files(&self, batches: &[&Batch]) -> String {
+        match self.site.has_workers() {
+            true if batches.iter().all(|one| self.host.nodes_of(one).is_empty()) => String::new(),
+            true => " pid.*.*".into(),
+            false => batches.iter().map(|one| format!(" pid.{}", one.name)).collect(),
+        }
     }
 
     /// Stops everything, including the process in `pid`: see [`REFUSE_SINGLE_SUPERVISOR`].
@@ -207,17 +244,22 @@ impl<'a> Remote<'a> {
         self.script("stop pid pid.*").map(drop)
     }
 
-    /// Stops the supervisors of `instances`.
-    pub fn stop_some(&self, instances: &[&Instance]) -> Result<()> {
-        let files = String::from_iter(instances.iter().map(|one| format!(" pid.{}", one.name)));
-        self.script(&format!("{REFUSE_SINGLE_SUPERVISOR}\nstop{files}")).map(drop)
+    /// Stops the supervisors of `batches`.
+    pub fn stop_some(&self, batches: &[&Batch]) -> Result<()> {
+        let files = self.pid_files(batches);
+        let refusal =
+            "echo 'the nodes of this host run with `workers`: use the installed file, or name no nodes' >&2";
+        self.script(&format!(
+            "{REFUSE_SINGLE_SUPERVISOR}\nstop{files}\nif running pid.{WHOLE_HOST}; then {refusal}; exit 1; fi"
+        ))
+        .map(drop)
     }
 
-    /// Stops the supervisors of `instances`, including instances that have moved away. Returns the instances to start
+    /// Stops the supervisors of `batches`, including batches that have moved away. Returns the batches to start
     /// here.
-    pub fn stop(&mut self, instances: &[&Instance]) -> Result<Vec<&'a Instance>> {
-        let is_named = |one: &Instance| instances.iter().any(|named| named.name == one.name);
-        let files = String::from_iter(instances.iter().map(|one| format!(" pid.{}", one.name)));
+    pub fn stop(&mut self, batches: &[&Batch]) -> Result<Vec<&'a Batch>> {
+        let is_named = |one: &Batch| batches.iter().any(|named| named.name == one.name);
+        let files = self.pid_files(batches);
         if !files.is_empty() {
             self.script(&format!("stop{files}"))?;
         }
@@ -226,17 +268,17 @@ impl<'a> Remote<'a> {
 
     /// Moves the uploaded files into place, and starts supervisors. Running supervisors keep their program and
     /// settings.
-    pub fn start(&self, instances: &[&Instance]) -> Result<()> {
+    pub fn start(&self, batches: &[&Batch]) -> Result<()> {
         let mut script = INSTALL.to_string();
-        for instance in instances {
-            let (name, nodes) =
-                (&instance.name, self.site.node_names(&self.host.nodes_of(instance)).join(" "));
+        for batch in batches {
+            let name = if self.site.has_workers() { WHOLE_HOST } else { &*batch.name };
+            let nodes = self.site.process_names(&self.host.nodes_of(batch)).join(" ");
             script += &format!(
                 "\nif ! running pid.{name}; then\necho {} >stamp.{name}\nnohup ./program deploy deployment.toml {nodes} </dev/null >>log 2>&1 &\necho $! >pid.{name}\nfi",
                 update::stamp(self.site)
             );
         }
-        if instances.is_empty() { Ok(()) } else { self.script(&script).map(drop) }
+        if batches.is_empty() { Ok(()) } else { self.script(&script).map(drop) }
     }
 
     pub fn restart_gateway(&self) -> Result<()> {

@@ -7,7 +7,7 @@ use super::{READY_TIMEOUT, restart_gateway, stats, write_for_clients};
 use crate::exit::{Result, describe};
 use crate::operating::conversion::Task;
 use crate::operating::platform::bundle::Bundle;
-use crate::operating::platform::{Instance, Site};
+use crate::operating::platform::{Batch, Site};
 use anabranch::rescale::{Host, Link, Service, SupervisorError};
 use anyhow::bail;
 use std::sync::{Arc, Mutex};
@@ -146,8 +146,8 @@ impl Service for Supervisors<'_> {
 
     fn start_new(&self) -> std::result::Result<(), SupervisorError> {
         self.each(|remote| {
-            let is_here = |instance: &&Instance| !remote.host.nodes_of(instance).is_empty();
-            remote.start(&Vec::from_iter(self.site.instances.iter().filter(is_here)))
+            let is_here = |batch: &&Batch| !remote.host.nodes_of(batch).is_empty();
+            remote.start(&Vec::from_iter(self.site.batches.iter().filter(is_here)))
         })?;
         self.wait()?;
         self.each(|host| restart_gateway(host).and_then(|()| host.script("rm -rf previous").map(drop)))
