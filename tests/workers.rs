@@ -56,7 +56,7 @@ fn operators_watch_replace_and_move_nodes_that_share_a_process() {
     let (dir, at) = (Workdir::new(), free_addresses(17_000));
     write_paxos(&dir, "workers = 2", 2, |_, instance, shard| at[instance][shard]);
     dir.run("anabranch certify d.toml; anabranch init d.toml 127.0.0.1 127.0.0.2 127.0.0.3");
-    let [_first, second, third] = [0, 1, 2].map(|number| host(&dir, number));
+    let [_first, mut second, third] = [0, 1, 2].map(|number| host(&dir, number));
     let printed = dir.run(READY);
     assert!(
         printed.contains("18 of 18 nodes ready") && printed.matches(" 6 of 6 ").count() == 3,
@@ -72,8 +72,13 @@ fn operators_watch_replace_and_move_nodes_that_share_a_process() {
 
     dir.fails("anabranch replace d.toml acceptor.1.0", "its host's process");
     dir.run("mv data/acceptor.1.0 lost");
+    // The directory fails like a disk, which ends its process. The next one runs the other nodes.
+    while second.0.try_wait().unwrap().is_none() {
+        overwrite(&dir, "second", "second");
+    }
+    let second = host(&dir, 1);
     dir.until("anabranch status d.toml", "the node's state is gone");
-    dir.fails("anabranch status d.toml", "17 of 18 nodes ready");
+    dir.until("anabranch status d.toml", "17 of 18 nodes ready");
     overwrite(&dir, "second", "third");
     dir.run(&format!("anabranch replace d.toml acceptor.1.0; {READY}"));
 

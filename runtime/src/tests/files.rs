@@ -109,7 +109,7 @@ fn errors_have_their_positions() {
     check(
         "\"127.0.0.1:7002\"",
         "\"127.0.0.1:7001\"",
-        "dir/two.toml:10:32: `participant.1` has the same address as `participant.0`: 127.0.0.1:7001\n  help: give every node an address of its own",
+        "dir/two.toml:10:32: `participant.1` has the same address as `participant.0`: 127.0.0.1:7001\n  help: give every node an address of its own, or set `workers` to let them share a thread",
     );
     check(
         "\"127.0.0.1:7002\"",
