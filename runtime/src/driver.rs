@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
-/// With fewer rows, a snapshot is too brief to delay the other nodes of a worker.
+/// Some events start a snapshot at short notice. With fewer rows, it is too brief to delay the other nodes of a worker.
 const MANY_ROWS: usize = 10_000;
 
 /// Why a node exited.
@@ -454,11 +454,12 @@ impl Driver {
     }
 
     /// Whether the next round may copy or encode a large state for a snapshot.
-    pub fn may_stall(&self) -> bool {
+    pub fn may_stall(&self, now: Duration) -> bool {
         let (node, store) = (self.host.node(), self.host.outside.store.as_ref());
         store.is_some_and(|store| {
             store.wants_snapshot(0) && store.wants_snapshot(node.incoming_snapshot_bytes())
-        }) && node.durable_rows() >= MANY_ROWS
+        }) && (self.host.is_housekeeping_due(now.saturating_sub(self.origin))
+            || node.durable_rows() >= MANY_ROWS)
     }
 
     /// What a node with in-process functions is waiting for.

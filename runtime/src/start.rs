@@ -21,6 +21,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::{fmt, io};
 
+/// On a worker with more nodes, each round finds the caches cold, and housekeeping is much of an idle node's cost.
+const MANY_NODES: usize = 64;
+
 /// Why a node or a cluster could not be started.
 #[derive(thiserror::Error)]
 pub enum StartError {
@@ -332,6 +335,9 @@ fn driver(
     (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, *guests);
     config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
+    if worker.nodes.len() > MANY_NODES {
+        config.pace.housekeeping *= 2;
+    }
     config.deployment = deployment.id();
     let agreed = deployment.agreed_params(protocol.as_ref()).into_iter();
     config.agreed_params = agreed.fold(0, |all: u64, (_, hash)| all.rotate_left(7) ^ hash);

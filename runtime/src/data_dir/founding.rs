@@ -4,7 +4,7 @@
 //! such a node starts only if the node list has a line `NODE.init`. Once it has started, it is listed as having run.
 
 use super::{Nodes, StoreError, may_lose};
-use crate::deploy::{Deployment, Durability};
+use crate::deploy::{Deployment, Durability, RoleDeployment};
 use crate::wal::Unlocked;
 use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::wal::{Catalog, owner};
@@ -17,12 +17,19 @@ const WAITS: &str = "waits";
 /// The nodes that must be founded. A spare is admitted by the others instead.
 pub fn founders(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<NodeIndex> {
     let layout = deployment.layout();
-    let is_founder = |&node: &NodeIndex| {
-        deployment.durability != Durability::Off
-            && !deployment.is_spare(node)
-            && layout.position(node).is_some_and(|position| may_lose(protocol, deployment, position))
-    };
-    (0..layout.nodes()).map(NodeIndex).filter(is_founder).collect()
+    let mut nodes = Vec::new();
+    for role in (0..deployment.roles.len() as u16).filter(|_| deployment.durability != Durability::Off) {
+        let RoleDeployment { instances, partitions, spare, .. } = deployment.roles[usize::from(role)];
+        let (first, count) = (layout.first(role), instances.saturating_sub(spare) * partitions);
+        // Only a role's first node can be the fencing coordinator, so the second stands for all others.
+        let is_founder =
+            |node| layout.position(NodeIndex(node)).is_some_and(|at| may_lose(protocol, deployment, at));
+        nodes.extend((count > 0 && is_founder(first)).then_some(first));
+        nodes.extend(
+            (count > 1 && is_founder(first + 1)).then_some(first + 1..first + count).into_iter().flatten(),
+        );
+    }
+    nodes.into_iter().map(NodeIndex).collect()
 }
 
 /// Whether a node has run in this `data_dir`.

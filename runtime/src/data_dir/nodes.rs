@@ -48,14 +48,14 @@ impl Nodes {
         let names = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             // All nodes of a machine share this file, so damage to it must not stop nodes whose directories are intact.
-            read => String::from_utf8_lossy(&read?).into_owned(),
+            read => String::from_utf8_lossy_owned(read?),
         };
         Ok(Nodes { path, names })
     }
 
     /// Whether `node` has started here. If the list is damaged, any node may have.
     pub fn has(&self, node: &str) -> bool {
-        let written = |c: char| c.is_alphanumeric() || "_.: \n".contains(c);
+        let written = |c: char| matches!(c, '_' | '.' | ':' | ' ' | '\n') || c.is_alphanumeric();
         self.lines(node).next().is_some() || !self.names.chars().all(written)
     }
 
@@ -66,7 +66,9 @@ impl Nodes {
     }
 
     pub fn lines(&self, node: &str) -> impl Iterator<Item = &str> {
-        let named = move |line: &&str| line.split(' ').next() == Some(node);
+        let named = move |line: &&str| {
+            line.strip_prefix(node).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+        };
         self.names.lines().filter(named).map(|line| line.split_once(' ').map_or("", |(_, least)| least))
     }
 

@@ -18,10 +18,12 @@ use std::sync::Arc;
 impl Deployment {
     /// Whether `node`'s member slot starts empty. Such a node joins with `anabranch member add`.
     pub fn is_spare(&self, node: NodeIndex) -> bool {
-        self.layout().position(node).is_some_and(|position| {
-            let role = &self.roles[usize::from(position.role)];
-            position.instance >= role.instances.saturating_sub(role.spare)
-        })
+        // This is asked for every node at each start, so the common case builds no layout.
+        self.roles.iter().any(|role| role.spare > 0)
+            && self.layout().position(node).is_some_and(|position| {
+                let role = &self.roles[usize::from(position.role)];
+                position.instance >= role.instances.saturating_sub(role.spare)
+            })
     }
 
     /// The current members, as far as this machine knows. Initially these are all nodes that are not spare.

@@ -229,7 +229,7 @@ impl EventLoop {
                 missed.is_due = true;
             }
             let Slot::Running(driver, _) = &mut self.slots[slot] else { continue };
-            if !is_alone && driver.may_stall() {
+            if !is_alone && driver.may_stall(now) {
                 self.send_away(slot, now);
                 continue;
             }

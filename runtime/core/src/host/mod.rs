@@ -266,6 +266,11 @@ impl<O: Environment> Host<O> {
         &*self.node
     }
 
+    /// Whether a round at `now` does the periodic work, which includes snapshots.
+    pub fn is_housekeeping_due(&self, now: Duration) -> bool {
+        now >= self.housekeeping_at
+    }
+
     /// When the next timer is due, by the node's clock.
     pub fn next_due_ms(&mut self) -> Option<u64> {
         self.node.next_due_ms()
