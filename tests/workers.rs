@@ -56,7 +56,7 @@ fn operators_watch_replace_and_move_nodes_that_share_a_process() {
     let (dir, at) = (Workdir::new(), free_addresses(17_000));
     write_paxos(&dir, "workers = 2", 2, |_, instance, shard| at[instance][shard]);
     dir.run("anabranch certify d.toml; anabranch init d.toml 127.0.0.1 127.0.0.2 127.0.0.3");
-    let [_first, mut second, third] = [0, 1, 2].map(|number| host(&dir, number));
+    let [mut first, mut second, third] = [0, 1, 2].map(|number| host(&dir, number));
     let printed = dir.run(READY);
     assert!(
         printed.contains("18 of 18 nodes ready") && printed.matches(" 6 of 6 ").count() == 3,
@@ -68,6 +68,12 @@ fn operators_watch_replace_and_move_nodes_that_share_a_process() {
     dir.fails("anabranch status d.toml", "no connection to the host 127.0.0.3");
     overwrite(&dir, "first", "second");
     let third = host(&dir, 2);
+    dir.run(READY);
+
+    // Without their journals the nodes exit, but first make their own directories complete.
+    dir.run("rm -r $(dirname $(grep -l '^acceptor.0' data/journals/*/nodes))");
+    assert!(!first.0.wait().unwrap().success());
+    let _first = host(&dir, 0);
     dir.run(READY);
 
     dir.fails("anabranch replace d.toml acceptor.1.0", "its host's process");
@@ -122,7 +128,12 @@ fn data_survives_kills_between_processes_workers_and_a_rescale() {
     with_workers();
     run(&hosts, "third", "fourth");
 
-    let check = "test -f data/acceptor.0/journal; anabranch deploy d.toml --check";
+    // A journal whose list of nodes is damaged stays too, for the nodes that have not started yet.
+    dir.run("for list in data/journals/*/nodes; do echo proposer.0 > $list; done");
+    let majority = [0, 1].map(|number| host(&dir, number));
+    dir.until("anabranch status d.toml", "6 of 9 nodes ready");
+    majority.into_iter().for_each(|server| stop(&dir, server));
+    let check = "test -f data/acceptor.2/journal; anabranch deploy d.toml --check";
     assert!(dir.run(check).contains("fits this program"));
     dir.fails(
         "anabranch rescale d.toml --partitions replica=2",

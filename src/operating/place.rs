@@ -117,9 +117,9 @@ impl Change<'_> {
         let servers = addresses::server_ports(file, self.old.len());
         let log = self.deployment.storage.as_ref().and_then(|path| DeploymentFile::read(path).ok());
         let log = log.as_ref().map(addresses::all_ports).unwrap_or_default();
-        let usable = (first.unwrap_or(FIRST_PORT)..=u16::MAX)
-            .filter(|port| !servers.contains(port) && !log.contains(port));
         let lowest = self.old.iter().flatten().map(|(_, port)| *port).min();
+        let usable = (first.or(lowest.filter(|port| *port != 0)).unwrap_or(FIRST_PORT)..=u16::MAX)
+            .filter(|port| !servers.contains(port) && !log.contains(port));
         let keeps_ports = keeps_workers && (first.is_none() || lowest == usable.clone().next());
 
         // Each port belongs to a slot of its host: a worker, or a node if there are no workers.

@@ -52,8 +52,8 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     if survey.runs(index) {
         let help = match shares_process {
             true => {
-                "to discard its state, move its data directory away, which stops only this node, or stop its \
-                host's process; then run this command on that host"
+                "to discard its state, stop its host's process and run this command there; if a supervisor \
+                restarts that process immediately, move the node's data directory away"
             }
             false => {
                 "to discard its state, stop the node and run this command on its machine; if a supervisor \

@@ -115,15 +115,7 @@ pub enum StoreError {
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StoreError::Open(error) => match &**error {
-                OpenError::Disk(DiskError { op, .. }) if op.contains("journal") => write!(
-                    f,
-                    "{error}\n  \
-                     help: after a crash of its process, a data directory is complete only with the directory \
-                     `journals` that was next to it. Put that back; if it is lost, run `anabranch replace`"
-                ),
-                _ => write!(f, "{error}"),
-            },
+            StoreError::Open(error) => write!(f, "{error}"),
             StoreError::Log(error) => write!(f, "{error}"),
             StoreError::Rebuild(error) => write!(f, "{error}"),
             StoreError::Gone { node, node_dir } => write!(

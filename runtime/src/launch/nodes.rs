@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 const STARTS_AT_ONCE: usize = 64;
 /// How long a graceful stop waits for nodes that are still recovering. Recovery may be interrupted at any point.
 const RECOVERY_GRACE: Duration = Duration::from_secs(2);
+/// After a failure that ends the process, how long the other nodes may take to leave their journals.
+const FAILURE_GRACE: Duration = Duration::from_secs(5);
 /// How long a node waits to be founded before that is reported.
 const UNFOUNDED: Duration = Duration::from_secs(3);
 
@@ -80,6 +82,8 @@ pub(super) struct Nodes {
     /// Whether a node in a process of its own exits if it is not founded.
     pub gives_up: bool,
     stopping_since: Option<Instant>,
+    /// The exit that ends the process.
+    failure: Option<Exit>,
 }
 
 impl Nodes {
@@ -127,6 +131,7 @@ impl Nodes {
             highest,
             gives_up: false,
             stopping_since: None,
+            failure: None,
         }
     }
 
@@ -141,7 +146,7 @@ impl Nodes {
             self.workers.clear();
             journal::remove_unused(&self.site.deployment.data_dir);
         }
-        // Otherwise this is a crash of the other nodes, which must not wait for a disk that may hang.
+        // Otherwise some nodes may wait for a disk that hangs.
         std::mem::forget(self.workers);
         ended
     }
@@ -155,12 +160,12 @@ impl Nodes {
         loop {
             if let Some(since) = self.stopping_since {
                 let is_busy = |slot: &Slot| match slot.state {
-                    State::Running(_) => true,
+                    State::Running(_) => self.failure.is_none() || since.elapsed() < FAILURE_GRACE,
                     State::Starting => since.elapsed() < RECOVERY_GRACE,
                     State::Down | State::Due(_) => false,
                 };
                 if !self.slots.values().any(is_busy) {
-                    return Ok(Exit::Stopped);
+                    return Ok(self.failure.take().unwrap_or(Exit::Stopped));
                 }
             } else {
                 self.start_due(report)?;
@@ -176,11 +181,7 @@ impl Nodes {
             for notice in first.into_iter().chain(notices.try_iter()) {
                 match notice {
                     Notice::Started(node, started) => self.started(node, *started, report)?,
-                    Notice::Exited(node, exit) => {
-                        if let Some(fatal) = self.exited(node, exit, report) {
-                            return Ok(fatal);
-                        }
-                    }
+                    Notice::Exited(node, exit) => self.exited(node, exit, report),
                     Notice::Slowed => self.remotes().for_each(Remote::wake),
                     Notice::Stop => {
                         self.stopping_since.get_or_insert_with(Instant::now);
@@ -298,10 +299,9 @@ impl Nodes {
         Ok(())
     }
 
-    /// Returns the exit if it ends the process.
-    fn exited(&mut self, node: NodeIndex, exit: Exit, report: &dyn Fn(Report<'_>)) -> Option<Exit> {
+    fn exited(&mut self, node: NodeIndex, exit: Exit, report: &dyn Fn(Report<'_>)) {
         let (is_volatile, is_shared) = (self.site.deployment.durability == Durability::Off, self.is_shared());
-        let slot = self.slot(node);
+        let slot = self.slots.get_mut(&node).expect("a node of this process");
         (slot.state, slot.is_ready, slot.incarnation) = (State::Down, false, slot.incarnation + 1);
         if is_volatile {
             // The next process takes its number from the clock's seconds, so restarts must not count faster.
@@ -309,9 +309,10 @@ impl Nodes {
         }
         slot.board.clear(None);
         match exit {
+            _ if self.failure.is_some() => {}
             Exit::Store(_) | Exit::Io(_) if is_shared => {
                 tracing::error!(node = %self.site.names[node.0 as usize], "all nodes of this process exit: {exit}");
-                return Some(exit);
+                self.fail(exit);
             }
             _ if slot.is_stopping => self.stopped_with_group(node),
             Exit::Stopped => {}
@@ -319,7 +320,7 @@ impl Nodes {
                 slot.state = State::Due(Instant::now());
                 tracing::warn!(node = %self.site.names[node.0 as usize], "{exit}");
             }
-            _ if !is_shared => return Some(exit),
+            _ if !is_shared => self.fail(exit),
             _ => {
                 if exit.has_left() {
                     self.supervisor.left(node);
@@ -327,7 +328,12 @@ impl Nodes {
                 self.down(node, exit.to_string(), matches!(exit, Exit::Evicted { .. }), report);
             }
         }
-        None
+    }
+
+    /// Ends the process. The other nodes exit as in a crash, but write their own WALs, since the journal may be lost.
+    fn fail(&mut self, exit: Exit) {
+        self.remotes().for_each(Remote::abort);
+        (self.stopping_since, self.failure) = (Some(Instant::now()), Some(exit));
     }
 
     fn is_shared(&self) -> bool {

@@ -129,8 +129,9 @@ pub(super) fn read(node_dir: &Path, name: &str, may_lag: bool) -> Result<Arc<Ent
         op: "read the journal",
         name: dir.display().to_string(),
         kind: DiskErrorKind::Other(format!(
-            "{why}; the node did not stop gracefully, so its latest writes may be only there: bring that directory \
-             along with the node's, or discard the node's state with `anabranch replace`"
+            "{why}; the node did not stop gracefully, so its latest writes may be only there\n  \
+             help: if you have moved the node's directory, move this one too; if it is lost or damaged, run \
+             `anabranch replace`"
         )),
     };
     let is_running = is_running(&dir).map_err(|error| failed(&fault("open", name, &error).kind))?;
@@ -153,9 +154,13 @@ pub(super) fn read(node_dir: &Path, name: &str, may_lag: bool) -> Result<Arc<Ent
 /// Deletes the journals in `data_dir` that no worker writes and no node needs, and forgets those that were read.
 pub(crate) fn remove_unused(data_dir: &Path) {
     READ.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir, _| !dir.starts_with(data_dir));
-    for journal in fs::read_dir(data_dir.join(JOURNALS)).into_iter().flatten().flatten() {
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    for journal in entries(&data_dir.join(JOURNALS)) {
+        let names_it = |bytes: Vec<u8>| {
+            Marker::parse(&bytes).is_none_or(|marker| *marker.journal == journal.file_name())
+        };
         let needs_it = |node: &str| match fs::read(data_dir.join(node).join(MARKER)) {
-            Ok(bytes) => Marker::parse(&bytes).is_none_or(|marker| *marker.journal == journal.file_name()),
+            Ok(bytes) => names_it(bytes),
             // A missing directory may be on a volume that is not mounted.
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 !data_dir.join(node).join("node").exists()
@@ -163,10 +168,12 @@ pub(crate) fn remove_unused(data_dir: &Path) {
             }
             Err(_) => true,
         };
-        // The list is written under the lock, so read it first.
+        // The list is written under the lock, so read it first. It may be damaged, so all directories count.
         if let Ok(nodes) = fs::read_to_string(journal.path().join(NODES))
             && is_running(&journal.path()).is_ok_and(|is_running| !is_running)
+            && !nodes.is_empty()
             && !nodes.lines().any(needs_it)
+            && !entries(data_dir).any(|dir| fs::read(dir.path().join(MARKER)).is_ok_and(names_it))
         {
             // The next start tries again.
             let _ = fs::remove_dir_all(journal.path());

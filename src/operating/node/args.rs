@@ -11,7 +11,7 @@ pub struct Node {
     /// The deployment file; it must list the addresses of all nodes
     #[arg(value_name = "DEPLOYMENT.toml", required_unless_present = "launched")]
     pub deployment: Option<PathBuf>,
-    /// The node to run, such as `participant.2`. With `workers`: the host, as in `addresses`
+    /// The node to run, such as `participant.2`. With `workers`: the host, as in `addresses`; a node stands for its host
     #[arg(value_name = "NODE", required_unless_present = "launched")]
     pub node: Option<String>,
     /// Bind to this address instead of the node's advertised address, for example behind NAT. Workers keep their ports

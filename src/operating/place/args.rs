@@ -15,7 +15,7 @@ pub struct Place {
     /// Set `workers`: run each host's nodes in one process, on at most N threads
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub workers: Option<u32>,
-    /// The first port on each host; by default 7000, and nodes that stay on their hosts keep their ports
+    /// The first port on each host; by default the file's lowest, or else 7000
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
     /// Print the placement, and write nothing

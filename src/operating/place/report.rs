@@ -76,7 +76,7 @@ pub(super) fn steps(change: &Change<'_>, original: &DeploymentFile, copy: Option
         }
         let from = match &old[node] {
             Some((from, _)) if from.is(to) => continue,
-            Some((from, _)) if !from.is_loopback() => from.0.as_str(),
+            Some((from, _)) if !from.is_loopback() || to.is_loopback() => from.0.as_str(),
             _ if to.is_loopback() || (old[node].is_none() && !ran_here(position)) => continue,
             _ => "this machine",
         };
@@ -107,6 +107,12 @@ pub(super) fn steps(change: &Change<'_>, original: &DeploymentFile, copy: Option
         );
         for ((from, to), nodes) in moves {
             println!("       from {from} to {to}: {}", nodes.join(" "));
+        }
+        if hosts.iter().all(|host| host.is_loopback()) {
+            println!("     Hosts on loopback that share one `data_dir` need no move.");
+        }
+        if deployment.workers.is_some() {
+            println!("     After a crash, also copy the contents of `journals`.");
         }
         println!("     If a node returns to a host on which it has run, delete `origin` in its directory.");
     }
