@@ -34,6 +34,7 @@ fn scaled_protocols_match_their_originals() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn sharded_protocols_match_their_originals() {
     for base in ["multi_paxos", "log"] {
         derived_matches(&format!("{base}_sharded"), base, &["--seeds", "8"]);

@@ -39,7 +39,7 @@ fn estimate(
 }
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn multi_paxos_stops_without_both_proposers_or_a_majority() {
     let of = estimate(multi_paxos::protocol(), &[2, 3, 3], r#"Put("key", "value")"#);
     assert_eq!(of(multi_paxos::protocol(), 1, None), (8, [0, 0], [7, 0]));
@@ -64,7 +64,7 @@ fn two_phase_commit_that_only_aborts_counts_as_stopped() {
 }
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn five_acceptors_survive_any_two_failures() {
     let of = estimate(multi_paxos::protocol(), &[1, 5, 1], r#"Put("key", "value")"#);
     assert_eq!(of(multi_paxos::protocol(), 1, None), (7, [2, 0], [0, 0]));

@@ -300,7 +300,7 @@ fn nothing_is_built_if_no_rewrite_applies() {
 
 /// The member inherits its dependencies, and finds files in every way that a Cargo build can.
 #[test]
-#[ignore = "compiles a crate; CI runs it"]
+#[ignore = "compiles a crate; `.ci/campaigns` runs it"]
 fn a_member_of_a_workspace_is_scaled() {
     let dir = Dir::new("member");
     let root = format!(

@@ -159,7 +159,7 @@ fn sessions_are_not_forgotten_while_clients_retry() {
 }
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn a_run_lasts_until_all_clients_have_timed_out() {
     let line = ["verify", "counting", "--seeds", "60", "--faults", "none", "--may-wait", "wait"];
     assert!(!printed(&anabranch(&line)).contains("violated"));
