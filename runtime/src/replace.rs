@@ -8,6 +8,7 @@
 
 use crate::data_dir::{self, Nodes, SUPERSEDED, StoreError};
 use crate::deploy::{Deployment, Durability};
+use crate::wal::journal::JOURNALS;
 use crate::wal::{self, LOCK};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::host::GroupPolicy;
@@ -163,9 +164,6 @@ pub fn replace(
     }
     Ok(kept)
 }
-
-/// The directory in `data_dir` that has the journals of the workers.
-pub(crate) const JOURNALS: &str = "journals";
 
 /// The name of the journal that has the last records of a data directory, as it does after a crash of its process.
 pub(crate) fn journal_of(node_dir: &Path) -> Option<String> {

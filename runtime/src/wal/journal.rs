@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The directory in `data_dir` that holds the journals.
-const JOURNALS: &str = "journals";
+pub(crate) const JOURNALS: &str = "journals";
 /// The file in a journal that lists the nodes of its worker.
 const NODES: &str = "nodes";
 /// How long tools reuse what they have read from the journal of a running worker.
