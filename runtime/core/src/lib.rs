@@ -17,6 +17,8 @@ pub mod link;
 pub mod machine;
 pub mod node;
 #[doc(hidden)]
+pub mod replica;
+#[doc(hidden)]
 pub mod saved;
 pub mod sessions;
 #[doc(hidden)]

@@ -47,6 +47,7 @@ pub mod hello;
 pub mod mux;
 pub mod placement;
 pub mod points;
+pub(crate) mod search;
 pub mod stream;
 pub mod version;
 

@@ -336,6 +336,13 @@ pub trait Node: Send {
     /// Ends recovery: restored rows count as carried over from an earlier tick, and `start` is in the inbox.
     fn begin(&mut self);
 
+    /// Gives a node that has not begun the incarnation and the ids of `setup`.
+    fn renew(&mut self, _setup: &Setup) {}
+    /// Takes the durable events of the replayed records, which the first tick would emit again.
+    fn take_replayed_events(&mut self) -> Batch {
+        Batch::default()
+    }
+
     /// Stops writing WAL records, for nodes whose durable tables need not survive a crash.
     fn without_log(&mut self) {}
 

@@ -71,7 +71,7 @@ pub use contents::{Contents, Rows};
 pub use error::{LogError, OpenError};
 pub use format::{Batch, Identity};
 pub use open::{Recovered, TornTail, check_owner, claim, incarnation, is_new, is_settled, owner, read};
-pub use rebuild::{Note, RebuildError, RecoveredHistory, push_note, push_tick};
+pub use rebuild::{Note, RebuildError, RecoveredHistory, Upgrade, push_note, push_tick};
 pub use snapshot::Snapshot;
 pub use stored::SnapshotChunks;
 pub use write::{Log, LogOptions};

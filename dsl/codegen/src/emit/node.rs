@@ -189,6 +189,11 @@ impl Cx<'_> {
                     self.__logging = self.__keep_log;
                     #firsts
                 }
+                fn renew(&mut self, __setup: &__core::node::Setup) {
+                    self.__incarnation = __setup.incarnation;
+                    self.__minter = __core::code::Minter::new(__setup);
+                }
+                fn take_replayed_events(&mut self) -> __core::node::Batch { ::core::mem::take(&mut self.__external) }
                 fn without_log(&mut self) {
                     self.__keep_log = false;
                     self.__logging = false;

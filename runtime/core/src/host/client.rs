@@ -28,11 +28,13 @@ use crate::link::directory::Directory;
 use crate::link::frame::{Cause, Header, Kind, Tail};
 use crate::link::hello::{self, Dialler, Refusal};
 use crate::link::placement::Placement;
+use crate::link::search::Search;
 use crate::link::stream::Stream;
 use crate::link::version::Version;
 use crate::node::{
     Layout, NodeIndex, Protocol, RequestRoute, RoleLayout, instance_of, partition_of, shard_of, shards,
 };
+use crate::replica::Slots;
 use crate::sessions::REMEMBERED_FOR;
 use crate::wire::Reader;
 use alarms::Alarm;
@@ -100,6 +102,10 @@ struct Remote<S> {
     certain: bool,
     /// How far the time that the node reports is ahead of `now`.
     clock: Lead,
+    /// Present if the node has replicas.
+    search: Option<Box<Search>>,
+    /// The primary is handing over. It responds to the requests that it has, and takes no more.
+    is_leaving: bool,
 }
 
 impl<S> Remote<S> {
@@ -121,6 +127,8 @@ impl<S> Remote<S> {
             last_boot: None,
             certain: false,
             clock: Lead::default(),
+            search: None,
+            is_leaving: false,
         }
     }
 
@@ -133,7 +141,7 @@ impl<S> Remote<S> {
 
     /// Whether a request can be sent now.
     fn takes(&self) -> bool {
-        self.phase == Phase::Up && self.stream.queued() <= QUEUE_BYTES
+        self.phase == Phase::Up && !self.is_leaving && self.stream.queued() <= QUEUE_BYTES
     }
 }
 
@@ -357,8 +365,8 @@ impl<S: Sock> Client<S> {
     /// Creates another client of the same deployment, with its own session. Its clock starts at zero.
     pub fn another(&self, session: u64) -> Client<S> {
         let remote = |known: &Remote<S>| {
-            let absent = known.absent;
-            Remote { absent, ..Remote::new(known.name.clone(), Duration::ZERO) }
+            let (absent, search) = (known.absent, known.search.as_deref().map(Search::another));
+            Remote { absent, search, ..Remote::new(known.name.clone(), Duration::ZERO) }
         };
         let window = |(shard, known): (u32, &Window)| {
             Window::new(shard_session(session, shard), known.preferred.clone(), known.turn)
@@ -386,6 +394,13 @@ impl<S: Sock> Client<S> {
             passed: Vec::new(),
             house_at: Duration::ZERO,
             pace: self.pace,
+        }
+    }
+
+    /// Sets the member slots of each node's replicas, as the deployment file has them. Call it before the client dials.
+    pub fn set_replicas(&mut self, replicas: &[Slots]) {
+        for (node, remote) in self.remotes.iter_mut().enumerate() {
+            remote.iter_mut().for_each(|remote| remote.search = Search::new(replicas.get(node)));
         }
     }
 
@@ -567,6 +582,12 @@ impl<S: Sock> Client<S> {
             }
         }
         dials
+    }
+
+    /// What to dial for a node of [`Client::dials`]: the node itself, or the replica whose turn it is.
+    pub fn next_replica(&mut self, node: usize, now: Duration) -> NodeIndex {
+        let search = self.remotes[node].as_mut().and_then(|remote| remote.search.as_mut());
+        search.map_or(NodeIndex(node as u32), |search| search.next(node as u32, &self.directory, now))
     }
 
     /// Reports that a connection attempt has started, or has failed to start.

@@ -7,6 +7,7 @@ use crate::link::extent::{Extent, PeerIncarnation};
 use crate::link::hello::{self, Dialler};
 use crate::link::version::Version;
 use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of, shards};
+use crate::replica::Slots;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,12 @@ pub struct Pace {
     pub beat: Duration,
 }
 
+impl Pace {
+    /// The pace of a primary. Peers and clients look for another one if it misses a few heartbeats.
+    pub const PRIMARY: Pace =
+        Pace { housekeeping: Duration::from_millis(50), beat: Duration::from_millis(60) };
+}
+
 impl Default for Pace {
     fn default() -> Pace {
         Pace { housekeeping: Duration::from_millis(100), beat: Duration::from_millis(400) }
@@ -59,6 +66,8 @@ pub struct Config {
     pub names: Arc<[String]>,
     /// The role of each node.
     pub roles: Vec<u16>,
+    /// By node: the member slots of its replicas in the deployment file. Empty if no node has replicas.
+    pub replicas: Arc<[Slots]>,
     /// By role: whether it [votes](crate::node::RoleInfo::votes), and so makes progress without a minority.
     pub votes: Vec<bool>,
     /// This node's number.
@@ -161,6 +170,7 @@ impl Config {
         Config {
             names,
             roles,
+            replicas: Arc::default(),
             votes: protocol.role_infos.iter().map(|role| role.votes).collect(),
             me,
             shard: Shard::of(me, layout.nodes(), shards(protocol, layout)),

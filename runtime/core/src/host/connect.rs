@@ -13,6 +13,7 @@ use crate::link::attach;
 use crate::link::extent::{Extent, PeerIncarnation};
 use crate::link::frame::{FrameError, Header, Kind};
 use crate::link::hello::{Dialler, Hello, Refusal, Welcome, address_hash};
+use crate::node::NodeIndex;
 use std::io;
 use std::time::Duration;
 
@@ -92,7 +93,8 @@ impl<O: Environment> Host<O> {
     }
 
     pub(super) fn dial(&mut self, peer: u32, now: Duration) {
-        if let Err(error) = self.net.links.dial(peer, now, |number| self.outside.dial(peer, number)) {
+        let open = |to, number| self.outside.dial(to, number);
+        if let Err(error) = self.net.links.dial(peer, self.members.directory(), now, open) {
             tracing::debug!(node = %self.config.name(), peer = %self.config.name_of(peer), %error, "cannot dial");
         }
     }
@@ -185,7 +187,12 @@ impl<O: Environment> Host<O> {
         now: Duration,
     ) -> Result<(), Refusal> {
         let config = &self.config;
-        config.version.admits(&hello.version, hello.from)?;
+        let admitted = config.version.admits(&hello.version, hello.from);
+        // A standby may run another version than the primary, which decides.
+        let referral = self.referral().filter(|_| hello.from != Dialler::Tool);
+        if referral.is_none() || hello.layout != config.layout {
+            admitted?;
+        }
         // With another layout the sender's number means another node, so its certificate is not to blame.
         if hello.layout != config.layout {
             return Err(Refusal::Layout);
@@ -200,6 +207,7 @@ impl<O: Environment> Host<O> {
         if params != 0 && config.agreed_params != 0 && params != config.agreed_params {
             return Err(Refusal::Params);
         }
+        referral.map_or(Ok(()), Err)?;
         // Tools are always admitted, since they are how an operator finds out what is wrong.
         if self.shutdown.is_some() && hello.from != Dialler::Tool {
             return Err(Refusal::Stopping);
@@ -597,7 +605,7 @@ impl<O: Environment> Host<O> {
             self.watched.disconnected(client.id);
             client.disconnected(link.number(), now);
         }
-        if let Some(at) = self.net.links.next_dial() {
+        if let Some(at) = self.net.links.next_dial().filter(|_| !self.standing.is_suspended()) {
             self.housekeeping_at = self.housekeeping_at.min(at);
         }
         self.outside.hang_up(link.conn.sock);
@@ -624,6 +632,14 @@ impl<O: Environment> Host<O> {
                     self.note_refusal(peer, reason.clone());
                 }
                 self.counters.malformed_reason = reason;
+            }
+            End::Refused(_, referral @ Refusal::Standby { .. }) => {
+                link.conn.push(Header::side(Kind::Reject), &referral.encode());
+                let _ = link.conn.flush(None, now);
+            }
+            End::RefusedBy(peer, Refusal::Standby { primary, replicas }) => {
+                self.members.learn(&replicas.of_group(NodeIndex(peer)));
+                self.net.links.referred(peer, primary);
             }
             End::Refused(peer, refusal) => {
                 if refusal != Refusal::Noted {

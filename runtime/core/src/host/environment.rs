@@ -18,7 +18,8 @@ pub trait Environment {
     /// A failure that stops the node.
     type Error;
 
-    /// Starts to connect to another node. `link` is the connection's number for [`Host::ready`](super::Host::ready).
+    /// Starts to connect to another node, or to [a replica](crate::node::NodeIndex::replica) of it. `link` is the
+    /// connection's number for [`Host::ready`](super::Host::ready).
     fn dial(&mut self, node: u32, link: usize) -> io::Result<Self::Sock>;
     /// Disposes of a closed connection.
     fn hang_up(&mut self, _sock: Self::Sock) {}

@@ -2,6 +2,7 @@
 //! shutdown.
 
 use super::links::With;
+use super::primary::Standing;
 use super::{Environment, Exit, Host};
 use crate::link::Eviction;
 use crate::link::frame::{Header, Kind};
@@ -32,7 +33,8 @@ impl<O: Environment> Host<O> {
             let is_missed = peer > self.config.me
                 && self.net.links.route(peer).is_none()
                 && !self.members.is_absent(peer);
-            if self.shutdown.is_none() && (probes && is_missed || self.net.links.is_dial_due(peer, now)) {
+            let dials = self.shutdown.is_none() && self.standing == Standing::Serving;
+            if dials && (probes && is_missed || self.net.links.is_dial_due(peer, now)) {
                 self.dial(peer, now);
             }
             self.drop_for_absent(peer, now);
@@ -146,8 +148,9 @@ impl<O: Environment> Host<O> {
 
     /// Closes a connection that has timed out, or sends a heartbeat on one that is idle or owes an acknowledgement.
     fn heartbeat(&mut self, number: usize, now: Duration) {
+        let is_given_up = self.net.links.give_up_replica(number, now, self.clock.resumed_at());
         let Some(link) = self.net.links.get_mut(number) else { return };
-        if link.has_timed_out(now, self.clock.resumed_at()) {
+        if is_given_up || link.has_timed_out(now, self.clock.resumed_at()) {
             tracing::debug!(node = %self.config.name(), with = ?link.with(), "connection silent: closed");
             return self.close(number, now);
         }

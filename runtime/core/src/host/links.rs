@@ -8,6 +8,8 @@ use super::conn::{Conn, Sock};
 use super::membership::Membership;
 use super::shard::ByNode;
 use super::{Config, PROGRESS_TIMEOUT};
+use crate::link::directory::Directory;
+use crate::link::search::{SILENT_PRIMARY, Search};
 use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
@@ -88,6 +90,14 @@ struct Route {
     link: Option<usize>,
     dial_at: Option<Duration>,
     backoff: Duration,
+    /// Present if the peer has replicas.
+    search: Option<Box<Search>>,
+}
+
+impl Route {
+    fn pause(&self) -> Duration {
+        self.search.as_ref().map_or(self.backoff.max(FIRST_BACKOFF), |search| search.pause())
+    }
 }
 
 pub(super) struct Links<S> {
@@ -110,8 +120,12 @@ pub(super) struct Links<S> {
 
 impl<S: Sock> Links<S> {
     pub fn new(config: &Config, members: &Membership, now: Duration) -> Links<S> {
-        let route =
-            |peer| Route { link: None, dial_at: members.dials(peer).then_some(now), backoff: Duration::ZERO };
+        let route = |peer| Route {
+            link: None,
+            dial_at: members.dials(peer).then_some(now),
+            backoff: Duration::ZERO,
+            search: Search::new(config.replicas.get(peer as usize)),
+        };
         Links {
             table: Vec::new(),
             free: Vec::new(),
@@ -172,17 +186,20 @@ impl<S: Sock> Links<S> {
         Ok(number)
     }
 
-    /// Adds an outgoing connection, or schedules the next attempt.
+    /// Adds an outgoing connection, or schedules the next attempt. `open` gets the peer or one of its replicas, and the
+    /// connection's number.
     pub fn dial(
         &mut self,
         peer: u32,
+        directory: &Directory,
         now: Duration,
-        open: impl FnOnce(usize) -> io::Result<S>,
+        open: impl FnOnce(u32, usize) -> io::Result<S>,
     ) -> io::Result<()> {
         let route = &mut self.routes[peer];
         route.backoff = (route.backoff * 2).clamp(FIRST_BACKOFF, LAST_BACKOFF);
-        route.dial_at = Some(now + route.backoff);
-        let number = self.open(With::Dialled(peer), now, open)?;
+        route.dial_at = Some(now + route.pause());
+        let to = route.search.as_mut().map_or(peer, |search| search.next(peer, directory, now).0);
+        let number = self.open(With::Dialled(peer), now, |number| open(to, number))?;
         let route = &mut self.routes[peer];
         (route.link, route.dial_at) = (Some(number), None);
         Ok(())
@@ -211,7 +228,9 @@ impl<S: Sock> Links<S> {
             With::Tool => self.tools.extend(stranger),
             With::Client(_) => self.clients += 1,
             With::Node(peer) => {
-                self.routes[peer] = Route { link: Some(link.number), dial_at: None, backoff: Duration::ZERO };
+                let route = &mut self.routes[peer];
+                (route.link, route.dial_at, route.backoff) = (Some(link.number), None, Duration::ZERO);
+                route.search.iter_mut().for_each(|search| search.found());
             }
             With::Stranger | With::Dialled(_) | With::HelloSent(_) => {
                 unreachable!("a handshake identifies the other end")
@@ -230,7 +249,7 @@ impl<S: Sock> Links<S> {
                 let route = &mut self.routes[peer];
                 route.link.take_if(|number| *number == link.number)?;
                 if members.dials(peer) {
-                    route.dial_at = Some(now + route.backoff.max(FIRST_BACKOFF));
+                    route.dial_at = Some(now + route.pause());
                 }
                 return Some(peer);
             }
@@ -268,6 +287,26 @@ impl<S: Sock> Links<S> {
     /// Moves a scheduled dial forward, because the peer is known to be up.
     pub(crate) fn dial_now(&mut self, peer: u32, now: Duration) {
         self.routes[peer].dial_at.iter_mut().for_each(|at| *at = now);
+    }
+
+    /// Records that a standby of the peer has named this primary.
+    pub(crate) fn referred(&mut self, peer: u32, primary: Option<u8>) {
+        self.routes[peer].search.iter_mut().for_each(|search| search.referred(primary));
+    }
+
+    /// Whether a connection to a replica has timed out. The next attempt then goes to another replica.
+    pub(crate) fn give_up_replica(&mut self, number: usize, now: Duration, resumed_at: Duration) -> bool {
+        let Some(Some(link)) = self.table.get(number) else { return false };
+        let (With::Dialled(peer) | With::HelloSent(peer) | With::Node(peer)) = link.with else {
+            return false;
+        };
+        let Some(search) = &mut self.routes[peer].search else { return false };
+        let timeout = if link.with == With::Node(peer) { SILENT_PRIMARY } else { search.timeout() };
+        let is_silent = !link.readable && now > link.conn.last_heard.max(resumed_at) + timeout;
+        if is_silent {
+            search.silent(now);
+        }
+        is_silent
     }
 
     /// Sets the longest backoff, because the peer has refused the handshake.

@@ -10,7 +10,7 @@
 //! `housekeeping.rs`.
 //!
 //! These steps coordinate components, each of which states its invariant: `links`, `peers`, `clients`, `backpressure`,
-//! `durability`, `membership`, `barrier`, `group`, `replicas`, `trace` and `speculation`.
+//! `durability`, `membership`, `barrier`, `group`, `replicas`, `primary`, `trace` and `speculation`.
 //!
 //! Under light load a round finds the CPU caches cold, and its cost follows the amount of code that it runs through. So
 //! what few rounds need is kept out of line, with `#[cold]`.
@@ -34,6 +34,7 @@ mod links;
 mod membership;
 mod network;
 mod peers;
+mod primary;
 mod quota;
 mod receive;
 mod replicas;
@@ -94,6 +95,7 @@ pub struct Host<O: Environment> {
     backpressure: Backpressure,
     durability: Durability,
     replicas: replicas::Replicas,
+    standing: primary::Standing,
     tracer: trace::Tracer,
     speculation: Option<Box<Speculation>>,
 
@@ -140,6 +142,7 @@ impl<O: Environment> Host<O> {
             backpressure: Backpressure::new(config.shard, now),
             durability: Durability::new(appended, config.stateless, accepted),
             replicas: replicas::Replicas::new(config.has_diverged),
+            standing: primary::Standing::Serving,
             tracer: trace::Tracer::default(),
             speculation,
             handshakes: connect::Handshakes::default(),
@@ -239,6 +242,11 @@ impl<O: Environment> Host<O> {
         Ok(())
     }
 
+    /// Adopts changes of membership from the next round on.
+    pub fn learn(&mut self, changes: &Directory) {
+        self.members.learn(changes);
+    }
+
     /// Injects a bug for tests of the simulator: the node ticks without waiting for its group.
     #[doc(hidden)]
     pub fn skip_barrier(&mut self) {
@@ -249,6 +257,7 @@ impl<O: Environment> Host<O> {
     fn is_suspended(&self) -> bool {
         self.members.is_retired()
             || self.barrier.is_closed()
+            || self.standing.is_suspended()
             || self.replicas.has_diverged()
             || self.is_in_doubt()
             || self.has_finished()
@@ -393,6 +402,15 @@ impl<O: Environment> Host<O> {
     /// Whether this node, or an earlier incarnation, has met that one with a WAL.
     pub fn has_met(&self, NodeIndex(node): NodeIndex) -> bool {
         self.net.peers.get(node).is_some_and(|peer| peer.last_known.durable.epoch > 0)
+    }
+
+    /// The highest incarnation that this node has, or knows of any peer.
+    pub fn highest_incarnation(&self) -> u64 {
+        self.net
+            .peers
+            .iter()
+            .map(|(_, peer)| peer.last_known.incarnation)
+            .fold(self.config.incarnation, u64::max)
     }
 
     /// The status of another node.

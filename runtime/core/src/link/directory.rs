@@ -12,6 +12,8 @@
 //! its number, version, first valid incarnation, address or `-`, and the WAL ends of its former nodes if others may
 //! depend on them.
 
+use crate::node::NodeIndex;
+use crate::replica::{SLOTS, Slots};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -67,6 +69,25 @@ impl Directory {
     /// The first incarnation that may occupy the slot.
     pub fn since(&self, slot: u32) -> u64 {
         self.entry(slot).map_or(0, |entry| entry.since)
+    }
+
+    /// The member slots of a replicated node that have a replica. `given` are those in the deployment file.
+    pub fn replicas(&self, node: NodeIndex, given: Slots) -> Slots {
+        let entry = |slot| self.entries.get(&node.replica(slot).0);
+        (0..SLOTS)
+            .filter(|&slot| entry(slot).map_or(given.contains(slot), |it| it.address.is_some()))
+            .collect()
+    }
+
+    /// All entries, with the numbers of their slots.
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &Entry)> {
+        self.entries.iter().map(|(slot, entry)| (*slot, entry))
+    }
+
+    /// The changes that concern the replicas of `node`.
+    pub fn of_group(&self, node: NodeIndex) -> Directory {
+        let slots = (0..SLOTS).map(|slot| node.replica(slot).0);
+        slots.filter_map(|slot| Some((slot, self.entry(slot).filter(|entry| entry.version > 0)?))).collect()
     }
 
     /// Gives a node that has joined or moved another address, and keeps its incarnations.
@@ -137,10 +158,18 @@ impl Directory {
         self.entries.is_empty()
     }
 
-    /// Decodes the wire form. Returns `None` if it is malformed, or has a slot number of `slots` or more.
+    /// Decodes the wire form. Returns `None` if it is malformed, or concerns a node number of `slots` or more.
     pub fn decode(bytes: &[u8], slots: u32) -> Option<Directory> {
         let directory: Directory = std::str::from_utf8(bytes).ok()?.parse().ok()?;
-        directory.entries.keys().all(|&slot| slot < slots).then_some(directory)
+        let is_replica =
+            |slot: NodeIndex| slot.whole() == slot && slot.slot() < Some(SLOTS) && slot.logical().0 < slots;
+        directory.entries.keys().all(|&slot| slot < slots || is_replica(NodeIndex(slot))).then_some(directory)
+    }
+}
+
+impl FromIterator<(u32, Entry)> for Directory {
+    fn from_iter<I: IntoIterator<Item = (u32, Entry)>>(entries: I) -> Directory {
+        Directory { entries: entries.into_iter().collect() }
     }
 }
 

@@ -140,6 +140,13 @@ pub enum Refusal {
     Diverged,
     /// One side does not prove the deployment's secret.
     Secret,
+    /// The replica is not its node's primary, or is about to hand over.
+    Standby {
+        /// The primary's member slot, if the replica knows it.
+        primary: Option<u8>,
+        /// The changes to the group's member slots.
+        replicas: Directory,
+    },
 }
 
 impl fmt::Display for Refusal {
@@ -190,6 +197,10 @@ impl fmt::Display for Refusal {
                 "the two sides do not have the same secret: this user must be able to read the nodes' file `NAME.secret`, \
                  beside the deployment file or where its `secret` says; and both sides need the same `tls` and `insecure`",
             ),
+            Refusal::Standby { primary: Some(_), .. } => f.write_str("another replica is its primary"),
+            Refusal::Standby { primary: None, .. } => {
+                f.write_str("it has no primary: `anabranch status` shows whether a majority of its replicas runs")
+            }
             Refusal::Noted => f.write_str("it has noted where this node is"),
             Refusal::Stopping => f.write_str("the node is stopping, or waits for the nodes that share its fate"),
             Refusal::Deployment => {
@@ -350,6 +361,10 @@ impl Refusal {
             Refusal::Message { ref name } => {
                 return words(&[12, 0, 0]).into_iter().chain(name.bytes()).collect();
             }
+            Refusal::Standby { primary, ref replicas } => {
+                let head = words(&[24, primary.map_or(u64::MAX, u64::from), 0]);
+                return [head, replicas.to_string().into_bytes()].concat();
+            }
             Refusal::Fingerprint { expected, found } => (1, expected, found),
             Refusal::Layout => (2, 0, 0),
             Refusal::WrongNode { meant, is } => (3, meant.into(), is.into()),
@@ -387,6 +402,12 @@ impl Refusal {
             && let Some(name) = std::str::from_utf8(name).ok().filter(|name| is_name(name))
         {
             return Refusal::Message { name: name.to_string() };
+        }
+        if let Some((head, replicas)) = bytes.split_at_checked(24)
+            && let Some([24, primary, 0]) = unwords(head)
+            && let Some(replicas) = Directory::decode(replicas, u32::MAX)
+        {
+            return Refusal::Standby { primary: primary.try_into().ok(), replicas };
         }
         match unwords(bytes) {
             // Swap the two, because the sender's `expected` is its own fingerprint.

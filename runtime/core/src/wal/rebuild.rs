@@ -157,6 +157,73 @@ pub enum RebuildError {
     Uncertain,
 }
 
+/// The translation from the encoded catalog `written` to that of `protocol`, unless they are the same. `node` is a new
+/// one. Adds a message to `changes` for each rename.
+fn translation(
+    written: &[u8],
+    protocol: &dyn Protocol,
+    role: u16,
+    node: &dyn Node,
+    changes: &mut Vec<String>,
+) -> Result<Option<Translation>, RebuildError> {
+    let catalog = Catalog::of(protocol, role);
+    if written == catalog.encode() {
+        return Ok(None);
+    }
+    // A new column gets its declared default, or else the value in a new node, which is a variable's initial value.
+    let firsts = |name: &str, column: usize| {
+        let relation = protocol.logged.iter().find(|l| l.role == role && l.name == name)?;
+        let rows = node.rows(name).unwrap_or_default();
+        let row = rows.first().and_then(|row| items(row, relation.columns.len()));
+        let first = relation.firsts.get(column)?.as_ref().or(row.map(|row| &row[column]))?;
+        let mut out = Vec::new();
+        relation.columns[column].1.encode(first, &mut out).ok()?;
+        Some(out)
+    };
+    let migrations = Migrations::of(protocol, protocol.roles[usize::from(role)]);
+    let mut written = Catalog::decode(written)?;
+    changes.extend(migrations.rename(&mut written));
+    let stranded = |table: &str| written.stranded(table, protocol, role);
+    let is_elsewhere = |table: &str| written.is_elsewhere(table, protocol, role);
+    let translation = written.translation(&catalog, &migrations, &firsts, &stranded, &is_elsewhere);
+    translation.map(Some).map_err(RebuildError::Changed)
+}
+
+/// Translates records one at a time, for a standby whose primary may run another version of the program.
+#[derive(Debug, Default)]
+pub struct Upgrade(Option<Translation>);
+
+impl Upgrade {
+    /// For records that were written with the encoded catalog `written`. `node` is a new one.
+    pub fn new(
+        written: &[u8],
+        protocol: &dyn Protocol,
+        role: u16,
+        node: &dyn Node,
+    ) -> Result<Upgrade, RebuildError> {
+        translation(written, protocol, role, node, &mut Vec::new()).map(Upgrade)
+    }
+
+    /// Translates the entries of a tick or a snapshot. Fails if rows would be dropped without a `drop` statement.
+    pub fn entries<'a>(&self, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>, RebuildError> {
+        let Some(translation) = &self.0 else { return Ok(Cow::Borrowed(bytes)) };
+        let mut missed = Missed::default();
+        let entries = translation.entries(bytes, true, &mut missed)?;
+        missed.check().map(|()| Cow::Owned(entries))
+    }
+
+    /// Applies concatenated records without notes.
+    pub fn replay(&self, records: &[u8], node: &mut dyn Node) -> Result<(), RebuildError> {
+        let mut input = Reader::new(records);
+        while !input.is_empty() {
+            if let Part::Tick(changes) = part(&mut input)? {
+                node.replay(&mut Reader::new(&self.entries(changes)?))?;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Recovered {
     /// Whether the last records depend on records that other nodes may have lost.
     pub fn is_uncertain(&self) -> bool {
@@ -207,35 +274,9 @@ impl Recovered {
         node: &mut dyn Node,
         speculates: bool,
     ) -> Result<(Vec<String>, Option<RecoveredHistory>), RebuildError> {
-        let catalog = Catalog::of(protocol, role);
-        let (same, logged) = (catalog.encode(), protocol.logged.clone());
-        // A new column gets its declared default, or else the value in a new node, which is a variable's initial value.
-        let firsts = |name: &str, column: usize| {
-            let relation = logged.iter().find(|l| l.role == role && l.name == name)?;
-            let rows = node.rows(name).unwrap_or_default();
-            let row = rows.first().and_then(|row| items(row, relation.columns.len()));
-            let first = relation.firsts.get(column)?.as_ref().or(row.map(|row| &row[column]))?;
-            let mut out = Vec::new();
-            relation.columns[column].1.encode(first, &mut out).ok()?;
-            Some(out)
-        };
-        let (migrations, mut changes) =
-            (Migrations::of(protocol, protocol.roles[usize::from(role)]), Vec::new());
-        let mut translations: Vec<(usize, Option<Translation>)> = Vec::new();
+        let (mut changes, mut translations) = (Vec::new(), Vec::new());
         for (from, written) in self.used_catalogs() {
-            let translation = match *written == same {
-                true => None,
-                false => {
-                    let mut written = Catalog::decode(written)?;
-                    changes.extend(migrations.rename(&mut written));
-                    let stranded = |table: &str| written.stranded(table, protocol, role);
-                    let is_elsewhere = |table: &str| written.is_elsewhere(table, protocol, role);
-                    let translation =
-                        written.translation(&catalog, &migrations, &firsts, &stranded, &is_elsewhere);
-                    Some(translation.map_err(RebuildError::Changed)?)
-                }
-            };
-            translations.push((*from, translation));
+            translations.push((*from, translation(written, protocol, role, node, &mut changes)?));
         }
 
         let mut missed = Missed::default();

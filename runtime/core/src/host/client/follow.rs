@@ -71,6 +71,7 @@ impl<S: Sock> Client<S> {
             is_known(position.role).then(|| Remote { absent, ..Remote::new(name.clone(), now) })
         };
         self.remotes = (0..).zip(names).map(remote).collect();
+        self.set_replicas(&placement.replicas);
         (self.layout_hash, self.directory) = (layout_hash(&self.layout), directory.clone());
         if self.is_sharded {
             // A shard that is new to this client has a new session. Its state may know the sessions of its parent.

@@ -2,6 +2,7 @@
 
 use super::{Alarm, CallError, Client, LEFT, OVERDUE, Pending, Phase, RETRY_AFTER, Remote, SILENT, Ticket};
 use crate::host::conn::Sock;
+use crate::link::search::SILENT_PRIMARY;
 use crate::node::NodeIndex;
 use std::time::Duration;
 
@@ -9,10 +10,13 @@ impl<S: Sock> Client<S> {
     /// Handles a connection that broke or could not be established.
     pub(super) fn broken(&mut self, node: usize, now: Duration) {
         let Some(remote) = &mut self.remotes[node] else { return };
-        let dead = remote.phase == Phase::Dialled || remote.phase == Phase::Down;
-        remote.conn = None;
-        remote.phase = Phase::Down;
-        remote.backoff = (remote.backoff * 2).clamp(Duration::from_millis(10), Duration::from_millis(500));
+        // A dead replica says nothing about the primary.
+        let dead = matches!(remote.phase, Phase::Dialled | Phase::Down) && remote.search.is_none();
+        (remote.conn, remote.phase, remote.is_leaving) = (None, Phase::Down, false);
+        remote.backoff = match &remote.search {
+            Some(search) => search.pause(),
+            None => (remote.backoff * 2).clamp(Duration::from_millis(10), Duration::from_millis(500)),
+        };
         remote.dial_at = match remote.absent {
             true => (self.directory.version(node as u32) == 0).then_some(now + super::SPARE_PAUSE),
             false => Some(now + remote.backoff),
@@ -102,7 +106,13 @@ impl<S: Sock> Client<S> {
             // The node may be down for weeks, so prune completed requests.
             remote.waiting.retain(|number| *number >= oldest);
             let Some(conn) = &mut remote.conn else { continue };
-            if now.saturating_sub(conn.last_heard) > SILENT {
+            let timeout = match &remote.search {
+                None => SILENT,
+                Some(_) if remote.phase == Phase::Up => SILENT_PRIMARY,
+                Some(search) => search.timeout(),
+            };
+            if now.saturating_sub(conn.last_heard) > timeout {
+                remote.search.iter_mut().for_each(|search| search.silent(now));
                 remote.problem = Some(super::LinkError::Silent);
                 self.broken(node, now);
                 continue;

@@ -118,6 +118,14 @@ impl<S: Sock> Client<S> {
                     let problem = LinkError::Refused(Box::new(refusal.clone()));
                     conn.consume(used);
                     match refusal {
+                        Refusal::Standby { primary, replicas } => {
+                            self.directory.merge(&replicas.of_group(NodeIndex(node as u32)));
+                            remote.search.iter_mut().for_each(|search| search.referred(primary));
+                            remote.is_leaving = remote.phase == Phase::Up;
+                            if remote.is_leaving {
+                                continue;
+                            }
+                        }
                         Refusal::Stopping => {}
                         // The node no longer knows this session, so start a new one.
                         Refusal::Forgotten | Refusal::Malformed if remote.boot.is_some() => {
@@ -198,6 +206,7 @@ impl<S: Sock> Client<S> {
             return Err(LinkError::violation("malformed handshake"));
         }
         remote.backoff = Duration::ZERO;
+        remote.search.iter_mut().for_each(|search| search.found());
         (remote.problem, remote.refusal, remote.clock) = (None, None, Default::default());
         (remote.incarnation, remote.last_boot) = (welcome.incarnation, Some(welcome.boot));
         if self.thread.is_some() {
