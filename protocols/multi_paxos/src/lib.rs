@@ -65,6 +65,8 @@ pub mod kv;
 pub mod multi_paxos_scaled;
 #[cfg(feature = "store")]
 pub mod multi_paxos_sharded;
+#[cfg(feature = "replicas")]
+pub mod replicas;
 mod replicate;
 
 /// The size of a majority of `members`.

@@ -1,0 +1,230 @@
+//! The state machine of a group: a node that never ticks, and replays the WAL records of its primaries.
+//!
+//! **Invariant.** It accepts records only from the primary of the current epoch, and only in sequence. So a takeover
+//! fences all earlier primaries, and any command may be submitted again.
+
+use super::member::Member;
+use anabranch::core::code::{PUT, log};
+use anabranch::core::data::StableHasher;
+use anabranch::core::machine::{Machine, PIECE, Pieces, whole};
+use anabranch::core::node::{Broken, Node};
+use anabranch::core::replica::{Bug, Notes};
+use anabranch::core::wal::{RebuildError, Upgrade};
+use anabranch::core::wire::Reader;
+use anabranch::{Bytes, Data, Req};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// What a group agrees on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub enum Command {
+    /// Starts the higher `epoch`, unless another one has followed `previous`.
+    Takeover { previous: u64, epoch: u64, primary: Arc<Primary> },
+    /// The WAL records from `first` to `last`, with new notes. Durable events up to `delivered` may be forgotten.
+    Records { epoch: u64, first: u64, last: u64, delivered: u64, notes: Vec<(String, String)>, bytes: Bytes },
+}
+
+impl Command {
+    pub fn weight(&self) -> u64 {
+        128 + if let Command::Records { bytes, .. } = self { bytes.len() as u64 } else { 0 }
+    }
+}
+
+/// Commands have no responses. A primary learns their fate from its own standby.
+pub type Outcome = ();
+
+/// The primary of an epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub struct Primary {
+    pub slot: u8,
+    /// Identifies the attempt to take over.
+    pub token: u64,
+    /// The encoded catalog of its records.
+    pub catalog: Bytes,
+}
+
+/// Identifies an encoded catalog.
+pub fn catalog_hash(catalog: &[u8]) -> u64 {
+    let mut hasher = StableHasher::new(0);
+    hasher.bytes(catalog);
+    hasher.finish()
+}
+
+/// The start of a snapshot. The node's own snapshot follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub struct Header {
+    /// The encoded catalog of the node's snapshot, and of `events`.
+    pub catalog: Bytes,
+    /// The current epoch, which is its primary's incarnation. Before the first takeover there is no primary.
+    pub epoch: u64,
+    pub primary: Option<Primary>,
+    /// The epoch in which the group was founded.
+    pub origin: u64,
+    /// The last record.
+    pub record: u64,
+    pub notes: Vec<(String, String)>,
+    /// The durable events that may not have been delivered, as WAL entries, by the last record of their command.
+    pub events: Vec<(u64, Bytes)>,
+}
+
+pub struct State {
+    pub node: Box<dyn Node>,
+    pub epoch: u64,
+    pub primary: Option<Primary>,
+    pub origin: u64,
+    pub record: u64,
+    pub notes: Notes,
+    pub events: VecDeque<(u64, Bytes)>,
+    /// From the primary's catalog to this program's.
+    upgrade: Arc<Upgrade>,
+}
+
+pub struct Standby {
+    member: Arc<Member>,
+    /// The member reads it too, to start a primary.
+    state: Arc<Mutex<State>>,
+}
+
+thread_local! {
+    /// The replica whose standby is running on this thread. A [`Machine`] is created without arguments.
+    static MEMBER: RefCell<Option<Arc<Member>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, in which any standby that is created belongs to `member`.
+pub fn within<T>(member: &Arc<Member>, work: impl FnOnce() -> T) -> T {
+    let outer = MEMBER.replace(Some(member.clone()));
+    let result = work();
+    MEMBER.set(outer);
+    result
+}
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Stops the standby. Any other action would make it differ from the others.
+fn unreadable<T>(error: RebuildError) -> T {
+    let message = format!(
+        "its group has data that this program cannot hold: {error}\n  \
+         help: run the version of the program that the group's primary runs, or a later one"
+    );
+    std::panic::resume_unwind(Box::new(Broken { message }))
+}
+
+impl Standby {
+    fn new(member: Arc<Member>, state: State) -> Standby {
+        Standby { member, state: Arc::new(Mutex::new(state)) }
+    }
+
+    fn upgrade(&self, written: &[u8]) -> Result<Upgrade, RebuildError> {
+        let setup = &self.member.setup;
+        Upgrade::new(written, &*setup.protocol, setup.node.position.role, &*self.member.empty_node())
+    }
+
+    fn execute(&self, state: &mut State, command: &Command) -> Result<(), RebuildError> {
+        match command {
+            Command::Takeover { previous, epoch, primary } if *previous == state.epoch => {
+                state.upgrade = Arc::new(self.upgrade(&primary.catalog)?);
+                (state.epoch, state.primary) = (*epoch, Some(Primary::clone(primary)));
+            }
+            Command::Records { epoch, first, last, delivered, notes, bytes }
+                if (*epoch == state.epoch || self.member.has(Bug::Unfenced))
+                    && *first == state.record + 1 =>
+            {
+                state.upgrade.replay(bytes, &mut *state.node)?;
+                state.record = *last;
+                state.notes.extend(notes.iter().cloned());
+                while state.events.pop_front_if(|(record, _)| *record <= *delivered).is_some() {}
+                let (events, mut entries, mut start) = (state.node.take_replayed_events(), Vec::new(), 0);
+                for end in events.ends {
+                    let mut row =
+                        Reader::new(&events.bytes[std::mem::replace(&mut start, end as usize)..start]);
+                    log(&mut entries, row.varint()?, PUT);
+                    entries.extend_from_slice(row.rest());
+                }
+                state.events.extend((!entries.is_empty()).then(|| (*last, entries.into())));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn restore(&self, state: &mut State, header: Header, snapshot: &[u8]) -> Result<(), RebuildError> {
+        let upgrade = self.upgrade(&header.catalog)?;
+        state.node.restore(upgrade.entries(snapshot)?.chunks(PIECE).map(<[u8]>::to_vec).collect())?;
+        for (record, entries) in &header.events {
+            state.events.push_back((*record, upgrade.entries(entries)?.into_owned().into()));
+        }
+        if let Some(primary) = &header.primary {
+            state.upgrade = Arc::new(self.upgrade(&primary.catalog)?);
+        }
+        (state.epoch, state.primary, state.origin) = (header.epoch, header.primary, header.origin);
+        (state.record, state.notes) = (header.record, header.notes.into_iter().collect());
+        Ok(())
+    }
+}
+
+impl Default for Standby {
+    fn default() -> Standby {
+        let member = MEMBER.with_borrow(Clone::clone).expect("only a replica's part creates a standby");
+        let (notes, events, upgrade) = Default::default();
+        let node = member.empty_node();
+        let standby = Standby::new(
+            member,
+            State { node, epoch: 0, primary: None, origin: 0, record: 0, notes, events, upgrade },
+        );
+        standby.member.adopt(&standby.state, false);
+        standby
+    }
+}
+
+impl Clone for Standby {
+    fn clone(&self) -> Standby {
+        let state = lock(&self.state);
+        let (primary, notes, events) = (state.primary.clone(), state.notes.clone(), state.events.clone());
+        let (node, upgrade) = (state.node.fork(), state.upgrade.clone());
+        Standby::new(self.member.clone(), State { node, primary, notes, events, upgrade, ..*state })
+    }
+}
+
+impl Machine for Standby {
+    type Command = Option<(Req, Command)>;
+    type Output = Option<(Req, Outcome)>;
+
+    fn apply(&mut self, _slot: u64, command: &Self::Command) -> Self::Output {
+        let mut state = lock(&self.state);
+        self.execute(&mut state, &command.as_ref()?.1).unwrap_or_else(unreadable);
+        self.member.advance(&state);
+        None
+    }
+
+    fn save(&self) -> Bytes {
+        whole(self.pieces())
+    }
+
+    fn pieces(&self) -> (usize, impl Pieces + use<>) {
+        let (state, mut head) = (lock(&self.state), Vec::new());
+        let header = Header {
+            catalog: self.member.catalog.clone(),
+            epoch: state.epoch,
+            primary: state.primary.clone(),
+            origin: state.origin,
+            record: state.record,
+            notes: state.notes.clone().into_iter().collect(),
+            events: state.events.clone().into(),
+        };
+        header.encode(&mut head);
+        let mut pieces = vec![Bytes::from(head)];
+        state.node.snapshot(&mut |piece| pieces.push(Bytes::copy_from_slice(piece)));
+        (pieces.iter().map(|piece| piece.len()).sum(), pieces.into_iter())
+    }
+
+    fn load(image: &[u8]) -> Option<Standby> {
+        let (standby, mut input) = (Standby::default(), Reader::new(image));
+        let header = Header::decode(&mut input).ok()?;
+        standby.restore(&mut lock(&standby.state), header, input.rest()).unwrap_or_else(unreadable);
+        standby.member.adopt(&standby.state, true);
+        Some(standby)
+    }
+}
