@@ -21,6 +21,7 @@
 //! | `tools` | these three, which a node does not need |
 //! | `protocols` (default) | `tools`, the library's protocols and its services |
 //! | `tls` (default) | encrypted connections and `certify` |
+//! | `replicas` | the setting `replicas` of deployment files; part of `protocols` |
 //! | `gateway` | `gateway`, which serves a protocol's requests over HTTP; part of `protocols` |
 //! | `postgres`, `s3` | storage engines for `read-atomic` |
 
@@ -76,6 +77,8 @@ pub fn run_with(protocols: &[&'static dyn Protocol], line: impl IntoIterator<Ite
     exit_on_broken_pipe();
     #[cfg(feature = "log-storage")]
     anabranch_log::disk::provide();
+    #[cfg(feature = "replicas")]
+    anabranch_multi_paxos::replicas::provide();
     let matches = parser().get_matches_from(line);
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let outcome = match matches.subcommand_name().and_then(missing_feature) {

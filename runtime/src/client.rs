@@ -6,6 +6,7 @@
 //! - If the node is gone, or the response is overdue, a request declared `resend` is retried at another instance with
 //!   the same request number.
 //! - If the node is gone, any other request fails with [`CallError::Unknown`]: it may or may not have been executed.
+//! - If the node has replicas, the client finds its primary, also after a failover.
 //! - After a rescale of the same program, the client learns the new partitions and addresses from any node that it
 //!   still reaches.
 //!
@@ -63,8 +64,10 @@ use anabranch_core::link::directory::Directory;
 use anabranch_core::link::hello::{Dialler, Refusal};
 use anabranch_core::link::placement::Placement;
 use anabranch_core::node::{NodeIndex, Protocol};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Why a client could not connect.
@@ -131,7 +134,7 @@ pub(crate) struct Core<S> {
     pub client: core::Client<Channel<S>>,
     security: Security,
     deployment: Deployment,
-    addresses: Vec<SocketAddr>,
+    addresses: Arc<BTreeMap<NodeIndex, SocketAddr>>,
     hosts: Names,
     clock: Clock,
     /// The Unix time at which the clock read zero.
@@ -142,7 +145,8 @@ pub(crate) struct Core<S> {
 
 impl<S: Sock> Core<S> {
     fn new(protocol: &dyn Protocol, deployment: &Deployment) -> Result<Core<S>, ConnectError> {
-        let addresses = deployment.addresses().ok_or(ConnectError::NoAddresses)?;
+        let addresses =
+            Arc::new(deployment.addresses().map(|_| deployment.located()).ok_or(ConnectError::NoAddresses)?);
         let layout = deployment.layout();
         let names: Vec<String> = (0..layout.nodes()).map(|i| deployment.node_name(NodeIndex(i))).collect();
         let (frame_bytes, session) = (deployment.limits.frame_bytes, crate::transport::fresh_boot());
@@ -156,6 +160,7 @@ impl<S: Sock> Core<S> {
             Duration::ZERO,
         );
         client.set_compatible(&deployment.compatible);
+        client.set_replicas(&deployment.groups());
         client.follow_rescales();
         client.trace(deployment.traces.as_ref().map_or(0, |traces| traces.one_in));
         let (clock, epoch) =
@@ -168,9 +173,13 @@ impl<S: Sock> Core<S> {
         Ok(Core { client, security, deployment, addresses, hosts, clock, epoch, timeout })
     }
 
-    /// A node's current address.
-    fn address(&self, node: usize) -> SocketAddr {
-        self.client.directory().address(node as u32).unwrap_or(self.addresses[node])
+    /// The current address of a node or a replica.
+    fn address(&self, node: NodeIndex) -> std::io::Result<SocketAddr> {
+        let moved = self.client.directory().address(node.0);
+        match moved {
+            Some(address) if node.slot().is_none() => Ok(address),
+            _ => crate::replicas::locate(node, &self.addresses, moved),
+        }
     }
 
     /// Creates a speculative client of the same deployment, with a new session.
@@ -204,11 +213,9 @@ impl<S: Sock> Core<S> {
             self.follow(placement, now);
         }
         for node in self.client.dials(now) {
-            let address = self.address(node);
-            let channel = self
-                .hosts
-                .next(address)
-                .and_then(|at| self.security.dialled(connect(node, at)?, node as u32, at));
+            let to = self.client.next_replica(node, now);
+            let address = self.address(to).and_then(|address| self.hosts.next(address));
+            let channel = address.and_then(|at| self.security.dialled(connect(node, at)?, to.0, at));
             self.client.dialled(node, channel, now);
         }
     }
@@ -216,10 +223,12 @@ impl<S: Sock> Core<S> {
     /// Adopts the partitions and addresses of a rescaled deployment.
     #[cold]
     fn follow(&mut self, mut placement: Placement, now: Duration) {
-        placement.addresses = published(&self.addresses, &placement.addresses).unwrap_or(placement.addresses);
+        let known = self.deployment.addresses().unwrap_or_default();
+        placement.addresses = published(&known, &placement.addresses).unwrap_or(placement.addresses);
         let mut deployment = self.deployment.clone();
         let sizes = deployment.roles.iter_mut().zip(&placement.layout.roles);
         sizes.for_each(|(role, size)| role.partitions = size.partitions);
+        deployment.set_groups(&placement.replicas);
         deployment.set_addresses(&placement.addresses);
         // The certificates of the new nodes have other names.
         match Security::new(&deployment, Dialler::Client(self.client.session())) {
@@ -228,7 +237,7 @@ impl<S: Sock> Core<S> {
         }
         let spares = (0..placement.layout.nodes()).filter(|&node| deployment.is_spare(NodeIndex(node)));
         self.client.follow(&placement, &deployment.node_names(), &Directory::without(spares), now);
-        (self.deployment, self.addresses) = (deployment, placement.addresses);
+        (self.addresses, self.deployment) = (Arc::new(deployment.located()), deployment);
     }
 
     /// Whether enough nodes have accepted the handshake. Returns `None` while that is undecided.
@@ -252,7 +261,9 @@ impl<S: Sock> Core<S> {
 
     fn unreachable(&self) -> ConnectError {
         let (node, reason) = self.client.unreachable().unwrap_or((NodeIndex(0), LinkError::NoResponse));
-        let address = self.hosts.show(self.address(node.0 as usize));
+        let addresses =
+            self.deployment.replicas_of(node).into_iter().filter_map(|node| self.address(node).ok());
+        let address = Vec::from_iter(addresses.map(|address| self.hosts.show(address))).join(", ");
         ConnectError::Unreachable {
             node: format!("{} at {address}", self.deployment.node_name(node)),
             reason,
@@ -267,7 +278,7 @@ impl<S: Sock> Core<S> {
 fn published(known: &[SocketAddr], offered: &[SocketAddr]) -> Option<Vec<SocketAddr>> {
     let (first, lowest) = (known.first()?, offered.iter().map(SocketAddr::port).min()?);
     let consecutive = |addresses: &[SocketAddr]| -> Option<Vec<SocketAddr>> {
-        let mut ports = std::collections::BTreeMap::new();
+        let mut ports = BTreeMap::new();
         let publish = |worker: &SocketAddr| {
             let next = usize::from(first.port()) + ports.len();
             Some(SocketAddr::new(first.ip(), u16::try_from(*ports.entry(*worker).or_insert(next)).ok()?))

@@ -70,7 +70,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Connects to a node of a running deployment.
+    /// Connects to a node or a replica of a running deployment. For a node with replicas, that is its primary.
     pub fn connect(
         protocol: &dyn Protocol,
         deployment: &Deployment,
@@ -88,12 +88,15 @@ impl Control {
     ) -> Result<Control, QueryError> {
         let name = deployment.node_name(node);
         let layout = deployment.layout();
-        let addresses = deployment.addresses().ok_or(QueryError::Connect(ConnectError::NoAddresses))?;
-        let position =
-            layout.position(node).ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
+        deployment.addresses().ok_or(QueryError::Connect(ConnectError::NoAddresses))?;
+        let replicas = deployment.replicas_of(node);
+        if node.slot().is_none() && replicas != [node] {
+            return Control::of_primary(protocol, deployment, &replicas, timeout);
+        }
+        let found = deployment.position(node).zip(deployment.address(node));
+        let (position, address) = found.ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
         let names = Names::of(deployment);
-        let (located, address) =
-            (names.all(addresses[node.0 as usize]), names.show(addresses[node.0 as usize]));
+        let (located, address) = (names.all(address), names.show(address));
         let security = Security::new(deployment, Dialler::Tool).map_err(|e| QueryError::Connect(e.into()))?;
         let unreachable = |error: io::Error| {
             QueryError::Connect(ConnectError::Unreachable {
@@ -129,7 +132,7 @@ impl Control {
             slot: Default::default(),
             extent: Default::default(),
             from: Dialler::Tool,
-            to: node.0,
+            to: node.logical().0,
             incarnation: 0,
             boot: fresh_boot(),
             peer_boot: 0,
@@ -144,6 +147,50 @@ impl Control {
             }
             (kind, _) => Err(QueryError::Malformed(format!("{kind:?}").into())),
         }
+    }
+
+    /// Asks the replicas in turn, each briefly.
+    fn of_primary(
+        protocol: &dyn Protocol,
+        deployment: &Deployment,
+        replicas: &[NodeIndex],
+        timeout: Duration,
+    ) -> Result<Control, QueryError> {
+        let mut outcome = None;
+        for &replica in replicas {
+            let asked =
+                Control::connect_within(protocol, deployment, replica, timeout.min(Duration::from_secs(1)));
+            match asked.and_then(|mut control| control.stats()) {
+                Ok(stats) if stats.replica.as_ref().is_some_and(|status| status.is_primary) => {
+                    return Control::connect_within(protocol, deployment, replica, timeout);
+                }
+                Ok(_) => {
+                    let name = deployment.node_name(replica.logical());
+                    outcome =
+                        Some(QueryError::Declined(format!("{name} has no primary: see `anabranch status`")));
+                }
+                Err(error) => _ = outcome.get_or_insert(error),
+            }
+        }
+        Err(outcome.expect("a group has replicas"))
+    }
+
+    /// At a primary: gives a member slot of its group to a new replica at `address`, or empties the slot. Returns the
+    /// group's membership directory. The new replica must then [join](Control::join).
+    pub fn set_replica(&mut self, slot: u8, address: Option<SocketAddr>) -> Result<Directory, QueryError> {
+        let address = address.map_or("-".to_string(), |address| address.to_string());
+        self.ask_directory(&format!("replica {slot} {address}"))
+    }
+
+    /// Makes the process of this node start `replica` with empty state, at the address that its group's `directory`
+    /// gives it. That happens in the background, and once for each [assignment](Control::set_replica) of the slot.
+    pub fn join(&mut self, replica: NodeIndex, directory: &Directory) -> Result<(), QueryError> {
+        self.ask(&format!("join {} {}", replica.0, directory.of_group(replica))).map(drop)
+    }
+
+    /// Asks a primary to hand over to the replica in a member slot, or else to the best one.
+    pub fn hand_over(&mut self, to: Option<u8>) -> Result<(), QueryError> {
+        self.ask(&format!("hand-over {}", to.map_or("-".into(), |slot| slot.to_string()))).map(drop)
     }
 
     /// The node's counters.
@@ -194,7 +241,11 @@ impl Control {
 
     /// The node's view of the membership: the empty member slots, and the addresses of nodes that have moved.
     pub fn directory(&mut self) -> Result<Directory, QueryError> {
-        let (_, answer) = self.ask("directory")?;
+        self.ask_directory("directory")
+    }
+
+    fn ask_directory(&mut self, question: &str) -> Result<Directory, QueryError> {
+        let (_, answer) = self.ask(question)?;
         let text = String::from_utf8_lossy(&answer);
         text.parse().map_err(|error: InvalidEntry| QueryError::Malformed(error.into()))
     }

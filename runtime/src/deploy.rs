@@ -38,6 +38,7 @@ pub(crate) mod names;
 mod param;
 #[doc(hidden)]
 pub mod placement;
+pub(crate) mod replicas;
 mod running;
 mod secret;
 mod workers;
@@ -54,6 +55,7 @@ pub use crate::traces::TraceOptions;
 
 pub use anabranch_core::host::Limits;
 use anabranch_core::node::{Layout, NodeIndex, NodePosition, Protocol, RoleLayout};
+use anabranch_core::replica::{Slots, letter};
 use anabranch_core::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -103,10 +105,13 @@ pub struct Deployment {
     pub secret: Secret,
     /// Without TLS: admits every process, and allows addresses that other machines can reach.
     pub insecure: bool,
+    /// In a [deployment of parts](Deployment::of_parts): the name of the replicated node.
+    #[doc(hidden)]
+    pub group: Option<String>,
 }
 
 /// One role of a deployment.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RoleDeployment {
     /// The role's name.
     pub name: String,
@@ -114,12 +119,17 @@ pub struct RoleDeployment {
     pub instances: u32,
     /// Partitions of each instance.
     pub partitions: u32,
-    /// The nodes' addresses, ordered by instance and then by partition. If empty, free loopback ports are used.
+    /// The nodes' addresses, ordered by instance, by partition and by replica. If empty, free loopback ports are used.
     pub addresses: Vec<SocketAddr>,
     /// Under speculative durability, overrides whether this role speculates ([`Deployment::speculates`]).
     pub durability: Option<Durability>,
     /// The number of instances, counted from the last, whose member slots start empty so that nodes can join later.
     pub spare: u32,
+    /// The number of replicas of each node: 3 or 5, or 1 for a role that is not replicated.
+    pub replicas: u32,
+    /// For each node, the member slots of its replicas. If empty, they have the first slots.
+    #[doc(hidden)]
+    pub slots: Vec<Slots>,
 }
 
 /// When WALs are fsynced, in addition to whenever an output waits for a record.
@@ -173,14 +183,7 @@ impl Deployment {
                 all[role] = all[usize::from(whole)];
             }
         }
-        let role = |(name, &instances): (&&str, &u32)| RoleDeployment {
-            name: name.to_string(),
-            instances,
-            partitions: 1,
-            addresses: Vec::new(),
-            durability: None,
-            spare: 0,
-        };
+        let role = |(name, &instances): (&&str, &u32)| RoleDeployment::new(name, instances);
         Deployment {
             name: protocol.name.to_string(),
             protocol: protocol.name.to_string(),
@@ -200,6 +203,7 @@ impl Deployment {
             tls: None,
             secret: Secret::Memory(crate::private::random_text()),
             insecure: false,
+            group: None,
         }
     }
 
@@ -326,10 +330,11 @@ impl Deployment {
         Arc::new(Layout { roles: self.roles.iter().map(size).collect() })
     }
 
-    /// All addresses by [`NodeIndex`], if they are all known.
+    /// The addresses of [all nodes](Deployment::nodes), if they are all known. Without replicas, they are by
+    /// [`NodeIndex`].
     pub fn addresses(&self) -> Option<Vec<SocketAddr>> {
         let all: Vec<SocketAddr> = self.roles.iter().flat_map(|r| r.addresses.iter().copied()).collect();
-        (all.len() == self.layout().nodes() as usize).then_some(all)
+        (all.len() == self.roles.iter().map(RoleDeployment::size).sum::<usize>()).then_some(all)
     }
 
     /// An error message if a node's address is not fixed. `who` needs the addresses, as in "nodes on several hosts".
@@ -347,11 +352,11 @@ impl Deployment {
         ))
     }
 
-    /// Sets all addresses, by [`NodeIndex`].
+    /// Sets all addresses, in the order of [`Deployment::nodes`].
     pub fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         let mut rest = addresses.iter().copied();
         for role in &mut self.roles {
-            role.addresses = rest.by_ref().take((role.instances * role.partitions) as usize).collect();
+            role.addresses = rest.by_ref().take(role.size()).collect();
         }
         assert!(self.addresses().is_some(), "as many addresses as nodes");
     }
@@ -372,6 +377,7 @@ impl Deployment {
         problems.extend(
             self.roles.iter().flat_map(|role| &role.addresses).find_map(|&address| self.exposes(address)),
         );
+        self.check_replicas(protocol, &mut problems);
         if protocol.is_sharded && self.durability == Durability::Speculative {
             problems.push(
                 "a sharded protocol cannot use speculative durability, which makes all nodes depend on each other\n  \
@@ -407,17 +413,25 @@ impl Deployment {
         problems
     }
 
-    /// A node's name, as in `participant.2`.
+    /// A node's name, as in `participant.2`. A letter follows for a replica, as in `participant.2b`.
     pub fn node_name(&self, node: impl NodeRef) -> String {
         node.name_in(self)
     }
 
-    /// The inverse of [`Deployment::node_name`].
+    /// The inverse of [`Deployment::node_name`], for the nodes of the layout.
     pub fn find_node(&self, name: &str) -> Option<NodePosition> {
         let layout = self.layout();
-        (0..layout.nodes())
-            .filter_map(|i| layout.position(NodeIndex(i)))
-            .find(|&position| self.node_name(position) == name)
+        let is_it = |position: &NodePosition| self.node_name(*position) == name;
+        if self.group.is_some() {
+            return (0..layout.nodes()).filter_map(|i| layout.position(NodeIndex(i))).find(is_it);
+        }
+        let mut words = name.split('.');
+        let role = words.next().and_then(|role| self.roles.iter().position(|known| known.name == role))?;
+        let (instance, partition) =
+            (words.next()?.parse().ok()?, words.next().map_or(Ok(0), str::parse).ok()?);
+        let exists = instance < self.roles[role].instances && partition < self.roles[role].partitions;
+        Some(NodePosition { role: role as u16, instance, partition })
+            .filter(|position| exists && is_it(position))
     }
 
     /// The address at which an individually started node serves metrics and health checks over HTTP. The first node of
@@ -428,14 +442,14 @@ impl Deployment {
         if self.workers.is_some() {
             return Some(first);
         }
-        let host = addresses[index.0 as usize].ip();
-        let before = addresses[..index.0 as usize].iter().filter(|address| address.ip() == host).count();
+        let at = self.nodes().iter().position(|node| *node == index)?;
+        let before = addresses[..at].iter().filter(|address| address.ip() == addresses[at].ip()).count();
         Some(SocketAddr::new(first.ip(), first.port() + before as u16))
     }
 
     /// A node's data directory.
-    pub fn node_dir(&self, position: NodePosition) -> PathBuf {
-        self.data_dir.join(self.node_name(position))
+    pub fn node_dir(&self, node: impl NodeRef) -> PathBuf {
+        self.data_dir.join(self.node_name(node))
     }
 }
 
@@ -447,16 +461,21 @@ pub trait NodeRef {
 
 impl NodeRef for NodePosition {
     fn name_in(self, deployment: &Deployment) -> String {
-        deployment.layout().node_name(&deployment.roles[usize::from(self.role)].name, self)
+        match &deployment.group {
+            Some(node) => {
+                format!("{node}{}{}", letter(self.instance as u8), replicas::SUFFIXES[usize::from(self.role)])
+            }
+            None => deployment.layout().node_name(&deployment.roles[usize::from(self.role)].name, self),
+        }
     }
 }
 
 impl NodeRef for NodeIndex {
     fn name_in(self, deployment: &Deployment) -> String {
-        match deployment.layout().position(self) {
-            Some(position) => position.name_in(deployment),
-            None => format!("node {}", self.0),
-        }
+        let Some(position) = deployment.position(self) else { return format!("node {}", self.0) };
+        let mut name = position.name_in(deployment);
+        name.extend(self.slot().map(letter));
+        name + self.part_role().and_then(|role| replicas::SUFFIXES.get(usize::from(role))).unwrap_or(&"")
     }
 }
 

@@ -3,7 +3,10 @@
 //! The host decides how a node behaves towards its peers, `data_dir` keeps the WAL, and a [worker](crate::worker) runs
 //! the rounds.
 
+mod replica;
 mod tools;
+
+pub(crate) use replica::{Incarnation, Primary};
 
 use crate::calls::Calling;
 use crate::data_dir::{DIVERGED, ROUTING, Sampler, Store, StoreError};
@@ -12,6 +15,7 @@ use crate::deploy::names::Names;
 use crate::metrics::Usage;
 use crate::monitor::Board;
 use crate::observe::Subscription;
+use crate::replicas::{self, Local};
 use crate::rescale::drain::Drain;
 use crate::slow;
 use crate::traces::{self, Traces};
@@ -24,6 +28,7 @@ use anabranch_core::link::directory::Directory;
 use anabranch_core::link::extent::PeerIncarnation;
 use anabranch_core::link::placement::Placement;
 use anabranch_core::node::{Batch, Broken, Layout, Node, NodeIndex, NodePosition, Protocol};
+use anabranch_core::replica::{Duty, Replica, STANDBY, Slots};
 use mio::Interest;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -65,6 +70,8 @@ pub enum Exit {
     },
     /// Re-executing earlier work produced a different result.
     Differs,
+    /// A standby cannot replay what its primary has written, for this reason.
+    Unreadable(String),
     /// The WAL cannot be written.
     Store(#[from] StoreError),
     /// An operating system error.
@@ -79,6 +86,9 @@ impl Exit {
 
     /// The exit of a node whose code has panicked.
     pub(crate) fn panicked(panic: &(dyn std::any::Any + Send)) -> Exit {
+        if let Some(broken) = panic.downcast_ref::<Broken>() {
+            return Exit::Unreadable(broken.message.clone());
+        }
         let reason = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
         Exit::Broken(Broken {
             message: format!("a function panicked: {}", reason.unwrap_or("it did not say why")),
@@ -100,6 +110,7 @@ impl fmt::Display for Exit {
                 write!(f, "{}", host::Exit::<io::Error>::Outlived { fellow: fellow.clone() })
             }
             Exit::Differs => write!(f, "{}", host::Exit::<io::Error>::Differs),
+            Exit::Unreadable(why) => f.write_str(why),
             Exit::Store(error) => write!(f, "{error}"),
             Exit::Io(error) => write!(f, "{error}"),
         }
@@ -167,18 +178,47 @@ struct World {
     slot: usize,
     address: SocketAddr,
     layout: Arc<Layout>,
+    /// By node of the layout. Replicas are at the address in `located`, or at that in the membership directory.
     addresses: Arc<[SocketAddr]>,
+    groups: Arc<[Slots]>,
+    located: Arc<BTreeMap<NodeIndex, SocketAddr>>,
+    moved: Directory,
     names: Names,
     /// The file that persists the membership, if any.
     directory: Option<DirectoryFile>,
     security: Security,
     store: Option<Store>,
+    /// If the node is a replica or a part of one: that replica, and the part's role.
+    replica: Option<(Arc<Local>, Option<u16>)>,
+    /// At a primary: the last record that the host has seen committed.
+    committed: u64,
     subscription: Option<Subscription>,
     traces: Option<Traces>,
     calling: Option<Calling>,
 }
 
 impl World {
+    /// The replicated WAL, which stands in for a store.
+    #[inline]
+    fn replicated(&self) -> Option<&dyn Replica> {
+        if let Some((local, None)) = &self.replica { Some(&*local.replica) } else { None }
+    }
+
+    /// The index by which the workers know a peer, and its address.
+    fn locate(&self, node: u32) -> io::Result<(u32, SocketAddr)> {
+        let peer = match &self.replica {
+            Some((local, Some(_))) => local.part(node),
+            _ => NodeIndex(node),
+        };
+        match &self.replica {
+            _ if peer.slot().is_none() => Ok((node, self.addresses[node as usize])),
+            Some((local, Some(_))) if local.index == peer.whole() => {
+                Ok((peer.0, self.worker.network.address))
+            }
+            _ => Ok((peer.0, replicas::locate(peer.whole(), &self.located, self.moved.address(node))?)),
+        }
+    }
+
     fn register(&self, socket: &mut Tcp, link: usize) -> io::Result<()> {
         let token = worker::token(self.slot, link);
         self.worker.network.registry.register(&mut socket.0, token, Interest::READABLE | Interest::WRITABLE)
@@ -190,7 +230,7 @@ impl Environment for World {
     type Error = Exit;
 
     fn dial(&mut self, node: u32, link: usize) -> io::Result<Channel<Socket>> {
-        let (given, network) = (self.addresses[node as usize], &self.worker.network);
+        let ((node, given), network) = (self.locate(node)?, &self.worker.network);
         let (socket, address) = match &network.trunks {
             Some(trunks) if given == network.address => {
                 let channel = trunks.open_local(node, (self.slot as u32, link));
@@ -217,14 +257,28 @@ impl Environment for World {
     }
     fn moved(&mut self, directory: &Directory) -> Result<(), Exit> {
         move_to(directory, Arc::make_mut(&mut self.addresses));
-        match &self.directory {
-            Some(file) => Ok(file.keep(directory)?),
-            None => Ok(()),
+        self.moved = directory.clone();
+        self.directory.iter().try_for_each(|file| file.keep(directory))?;
+        match &self.replica {
+            Some((local, Some(_))) => local.merge_parts(directory),
+            Some((local, None)) => local.merge(directory),
+            None => {}
         }
+        Ok(())
     }
     fn placement(&self) -> Option<Placement> {
-        let addresses = self.addresses.iter().map(|&address| self.names.locate(address).unwrap_or(address));
-        Some(Placement { layout: Layout::clone(&self.layout), addresses: addresses.collect() })
+        let mut addresses = Vec::new();
+        for (node, &address) in (0..).map(NodeIndex).zip(self.addresses.iter()) {
+            let slots = self.groups.get(node.0 as usize).copied().unwrap_or_default();
+            addresses.extend(
+                slots
+                    .iter()
+                    .map(|slot| self.located[&node.replica(slot)])
+                    .chain(slots.is_empty().then_some(address)),
+            );
+        }
+        addresses.iter_mut().for_each(|address| *address = self.names.locate(*address).unwrap_or(*address));
+        Some(Placement { layout: Layout::clone(&self.layout), addresses, replicas: self.groups.to_vec() })
     }
     fn met(&mut self, incarnations: &BTreeMap<u32, PeerIncarnation>) {
         self.store.iter_mut().for_each(|store| store.keep_met(incarnations));
@@ -233,22 +287,34 @@ impl Environment for World {
         self.store.iter_mut().for_each(|store| store.note(DIVERGED, String::new()));
     }
     fn is_volatile(&self) -> bool {
-        self.store.is_none()
+        self.store.is_none() && self.replica.is_none()
     }
     fn contested(&self) -> bool {
-        self.store.as_ref().is_some_and(Store::contested)
+        self.store.as_ref().map_or(self.replica.is_some(), Store::contested)
     }
     fn append(&mut self, record: &mut Vec<u8>) -> u64 {
-        self.store.as_mut().map_or(0, |store| store.append(record))
+        match &mut self.store {
+            Some(store) => store.append(record),
+            None => self.replicated().map_or(0, |wal| wal.append(record)),
+        }
     }
     fn sync(&mut self) {
-        self.store.iter_mut().for_each(Store::sync);
+        match &mut self.store {
+            Some(store) => store.sync(),
+            None => self.replicated().into_iter().for_each(Replica::sync),
+        }
     }
     fn durable(&mut self) -> Result<u64, Exit> {
-        Ok(self.store.as_mut().map_or(Ok(0), Store::durable)?)
+        let Some(store) = &mut self.store else {
+            self.committed = self.replicated().map_or(0, Replica::durable);
+            return Ok(self.committed);
+        };
+        Ok(store.durable()?)
     }
     fn unsynced_bytes(&self) -> usize {
-        self.store.as_ref().map_or(0, Store::waiting_bytes)
+        self.store
+            .as_ref()
+            .map_or_else(|| self.replicated().map_or(0, Replica::unsynced_bytes), Store::waiting_bytes)
     }
     fn wants_snapshot(&self, incoming: u64) -> bool {
         self.store.as_ref().is_some_and(|store| store.wants_snapshot(incoming))
@@ -284,10 +350,13 @@ impl Environment for World {
 
 /// What a driver needs to know besides its host's [`Config`].
 pub(crate) struct Setting {
+    pub name: String,
     pub protocol: Arc<dyn Protocol>,
     pub position: NodePosition,
     pub layout: Arc<Layout>,
     pub addresses: Arc<[SocketAddr]>,
+    pub groups: Arc<[Slots]>,
+    pub located: Arc<BTreeMap<NodeIndex, SocketAddr>>,
     pub names: Names,
     /// Present if a rescale must drain the node.
     pub drain: Option<Drain>,
@@ -296,11 +365,14 @@ pub(crate) struct Setting {
     pub(crate) security: Security,
     /// Whether CPU time is the thread's or the process's.
     pub(crate) is_embedded: bool,
+    pub has_workers: bool,
     pub worker: Arc<Station>,
     /// The store and the calls must wake the node through this.
     pub remote: Remote,
     /// The store that the node was recovered from, if it is durable.
     pub store: Option<Store>,
+    /// If the node is a replica or a part of one: that replica, and the part's role.
+    pub replica: Option<(Arc<Local>, Option<u16>)>,
     pub sampler: Sampler,
     /// The receiver of durable events.
     pub(crate) subscription: Option<Subscription>,
@@ -345,6 +417,13 @@ pub(crate) struct Driver {
     /// The other nodes.
     peers: Vec<NodeIndex>,
     is_embedded: bool,
+    has_workers: bool,
+    policy: GroupPolicy,
+    /// Present at a replica.
+    primary: Option<Box<Primary>>,
+    /// At a replica or a part: the version of the member slots that the host knows, and when it was asked to stop.
+    members_version: u64,
+    stopping_since: Option<Duration>,
     role: &'static str,
     /// Relations of this role, for tools.
     tables: BTreeMap<String, Schema>,
@@ -370,20 +449,29 @@ impl Driver {
             worker: setting.worker,
             layout: setting.layout,
             addresses: setting.addresses,
+            groups: setting.groups,
+            located: setting.located,
+            moved: config.directory.clone(),
             names: setting.names,
             directory: setting.directory,
             security: setting.security,
             store: setting.store,
+            replica: setting.replica,
+            committed: 0,
             subscription: setting.subscription,
             traces: setting.traces,
             calling: setting.calling,
         };
-        let (name, incarnation) = (config.names[config.me as usize].clone(), config.incarnation);
+        let (name, incarnation) = (setting.name, config.incarnation);
         let index = NodeIndex(config.me);
         let mut host = Host::new(config, node, world, Duration::ZERO)?;
         host.set_group_policy(policy);
         let peers = host.peers().collect();
-        setting.remote.shared.ready.store(host.is_ready(), Ordering::Release);
+        setting
+            .remote
+            .shared
+            .ready
+            .store(host.is_ready() && host.outside.replica.is_none(), Ordering::Release);
         Ok(Driver {
             host,
             remote: setting.remote,
@@ -400,6 +488,11 @@ impl Driver {
             incarnation,
             peers,
             is_embedded: setting.is_embedded,
+            has_workers: setting.has_workers,
+            policy,
+            primary: None,
+            members_version: 0,
+            stopping_since: None,
             role: setting.protocol.roles[usize::from(setting.position.role)],
             tables: tables.collect(),
         })
@@ -456,6 +549,11 @@ impl Driver {
     /// Whether the next round may copy or encode a large state for a snapshot.
     pub fn may_stall(&self, now: Duration) -> bool {
         let (node, store) = (self.host.node(), self.host.outside.store.as_ref());
+        match &self.host.outside.replica {
+            Some((local, None)) => return local.replica.duty() == Duty::Promote,
+            Some((local, Some(STANDBY))) if local.replica.may_stall() => return true,
+            _ => {}
+        }
         store.is_some_and(|store| {
             store.wants_snapshot(0) && store.wants_snapshot(node.incoming_snapshot_bytes())
         }) && (self.host.is_housekeeping_due(now.saturating_sub(self.origin))
@@ -473,7 +571,10 @@ impl Driver {
     /// Runs one round. A panic ends only this node.
     pub fn round(&mut self, now: Duration) -> Next {
         // The state that a panic leaves is not used: the next incarnation recovers from the WAL.
-        let round = catch_unwind(AssertUnwindSafe(|| self.try_round(now.saturating_sub(self.origin))));
+        let round = catch_unwind(AssertUnwindSafe(|| match self.host.outside.replica {
+            Some(_) => self.replica_round(now.saturating_sub(self.origin)),
+            None => self.try_round(now.saturating_sub(self.origin)),
+        }));
         match round {
             Ok(Ok(Some(wait))) => Next::At(now + wait),
             Ok(ended) => Next::End(ended.map(drop)),
@@ -487,7 +588,7 @@ impl Driver {
         if shared.abort.load(Ordering::Acquire) {
             return Ok(None);
         }
-        if shared.stop.load(Ordering::Acquire) {
+        if shared.stop.load(Ordering::Acquire) && self.host.outside.replica.is_none() {
             self.host.stop(now);
         }
         for (call, answer) in self.host.outside.calling.as_ref().map(Calling::answers).unwrap_or_default() {
@@ -498,7 +599,7 @@ impl Driver {
         self.host.round(now, clock_ms, &mut self.sampler)?;
         self.keep_samples(Some(now));
         self.host.outside.calling.iter_mut().for_each(|calling| calling.watch(now, &self.name));
-        if let Some(drain) = &mut self.drain {
+        if let Some(drain) = self.drain.as_mut().filter(|_| self.incarnation > 0) {
             let is_draining = drain.poll(self.host.node(), now);
             self.host.pause_requests(is_draining);
         }
@@ -508,13 +609,15 @@ impl Driver {
         }
         if let Some(board) = self.board.as_ref().filter(|_| now >= self.publish_at) {
             self.publish_at = board.publish(now, || self.stats(now, Usage::recent(self.is_embedded)));
-            board.set_vacant(self.host.directory().is_absent(self.index.0));
+            let own = self.host.outside.replica.as_ref().map_or(self.index, |(local, _)| local.index);
+            board.set_vacant(self.host.directory().is_absent(own.0));
         }
         if now >= self.tend_at {
             self.tend_at = now + Duration::from_secs(1);
             self.host.outside.store.iter_mut().for_each(Store::tend);
+            self.tend_replica();
         }
-        if self.host.is_ready() && !self.remote.shared.ready.load(Ordering::Relaxed) {
+        if !self.remote.shared.ready.load(Ordering::Relaxed) && self.is_ready() {
             self.remote.shared.ready.store(true, Ordering::Release);
         }
         Ok((!self.host.drained(now)).then(|| self.host.idle(now, clock_ms)))
@@ -547,8 +650,12 @@ impl Driver {
     }
 
     fn keep_samples(&mut self, now: Option<Duration>) {
-        if let (Some(text), Some(store)) = (self.sampler.poll(now), &mut self.host.outside.store) {
-            store.note(ROUTING, text);
+        let Some(text) = self.sampler.poll(now) else { return };
+        match &mut self.host.outside.store {
+            Some(store) => store.note(ROUTING, text),
+            None => {
+                self.host.outside.replicated().into_iter().for_each(|wal| wal.note(ROUTING, text.clone()))
+            }
         }
     }
 

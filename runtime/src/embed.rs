@@ -31,11 +31,12 @@ use crate::driver::{Exit, Remote};
 use crate::launch::Restart;
 use crate::launch::supervisor::{Order, Supervisor};
 use crate::observe::Observer;
+use crate::replicas::{restarted_with, with_parts};
 use crate::start::{self, Site, StartError};
 use crate::wal::journal;
 use crate::worker::Worker;
-use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
-use std::collections::BTreeSet;
+use anabranch_core::node::{NodeIndex, NodePosition, Protocol};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -43,7 +44,8 @@ use std::time::{Duration, Instant};
 /// A deployment whose nodes are threads of this process.
 pub struct LocalCluster {
     site: Site,
-    nodes: Vec<Slot>,
+    /// With the parts of replicas.
+    nodes: BTreeMap<NodeIndex, Slot>,
     /// The nodes of each worker, and the worker while any of them runs.
     workers: Vec<(Vec<NodeIndex>, Option<Worker>)>,
     observers: Observers,
@@ -91,17 +93,22 @@ impl LocalCluster {
         let mut deployment = Deployment { secret: deployment.create_secret()?, ..deployment };
         let processes = deployment.processes(protocol.as_ref());
         let workers = Vec::from_iter(processes.iter().flat_map(|process| process.workers.clone()));
-        let (mut listeners, mut addresses) = (Vec::new(), deployment.given_addresses());
-        let slot = |_| Slot { incarnation: 0, worker: 0, running: None, why_ended: None };
-        let mut nodes = Vec::from_iter(addresses.iter().map(slot));
+        let mut located =
+            BTreeMap::from_iter(deployment.nodes().into_iter().zip(deployment.given_addresses()));
+        let (mut listeners, mut nodes) = (Vec::new(), BTreeMap::new());
         for (worker, members) in workers.iter().enumerate() {
-            let given = addresses[members[0].0 as usize];
+            let given = located[&members[0]];
             let listener = start::listen(&deployment, &deployment.node_name(members[0]), given)?;
-            for node in members.iter().map(|node| node.0 as usize) {
-                (addresses[node], nodes[node].worker) = (start::bound(&listener, given)?, worker);
+            for &node in members {
+                located.insert(node, start::bound(&listener, given)?);
+                nodes.extend(
+                    with_parts(node)
+                        .map(|node| (node, Slot { incarnation: 0, worker, running: None, why_ended: None })),
+                );
             }
             listeners.push(listener);
         }
+        let addresses = Vec::from_iter(deployment.nodes().iter().map(|node| located[node]));
         deployment.set_addresses(&addresses);
         crate::data_dir::found_new_roles(&*protocol, &deployment);
         // Without `workers`, each node counts as if it had the process to itself.
@@ -116,7 +123,7 @@ impl LocalCluster {
             if !members.is_empty() {
                 cluster.workers[worker].1 = Some(cluster.site.worker(listener, &cluster.workers[worker].0)?);
             }
-            members.into_iter().try_for_each(|node| cluster.run(node))?;
+            members.into_iter().flat_map(with_parts).try_for_each(|node| cluster.run(node))?;
         }
         journal::remove_unused(&cluster.deployment().data_dir);
         cluster.wait_ready(Duration::from_secs(20))?;
@@ -125,21 +132,17 @@ impl LocalCluster {
 
     /// Starts a node's next incarnation, and its worker if that does not run.
     fn run(&mut self, node: NodeIndex) -> Result<(), StartError> {
-        let (site, slot) = (&self.site, &mut self.nodes[node.0 as usize]);
-        let (name, (members, worker)) = (site.names[node.0 as usize].clone(), &mut self.workers[slot.worker]);
+        let (site, slot) = (&self.site, self.nodes.get_mut(&node).expect("a node that runs, or a replica"));
+        let (name, (members, worker)) = (site.name(node), &mut self.workers[slot.worker]);
         let worker = match worker {
             Some(worker) => worker,
             None => {
-                let listener = start::listen(
-                    &site.deployment,
-                    &name,
-                    site.deployment.given_addresses()[node.0 as usize],
-                )?;
+                let listener = start::listen(&site.deployment, &name, site.located[&node.whole()])?;
                 worker.insert(site.worker(listener, members)?)
             }
         };
         let observer =
-            (self.observers)(site.deployment.layout().position(node).expect("a node of the layout"));
+            site.deployment.position(node).filter(|_| node.whole() == node).and_then(&self.observers);
         slot.incarnation += 1;
         let driver = match site.start(&worker.station, node, slot.incarnation, observer) {
             Ok(driver) => driver,
@@ -163,35 +166,53 @@ impl LocalCluster {
 
     /// Ends a node's worker, and so closes its port, unless one of its nodes runs.
     fn release_worker(&mut self, node: NodeIndex) {
-        let (members, worker) = &mut self.workers[self.nodes[node.0 as usize].worker];
-        if members.iter().all(|member| self.nodes[member.0 as usize].running.is_none()) {
+        let (members, worker) = &mut self.workers[self.nodes[&node].worker];
+        if members.iter().copied().flat_map(with_parts).all(|member| self.nodes[&member].running.is_none()) {
             *worker = None;
         }
     }
 
     /// Tells a node to exit, and waits for that. Returns `None` if it was not running.
     fn end_node(&mut self, node: NodeIndex, tell: fn(&Remote)) -> Option<Exit> {
-        let running = self.nodes[node.0 as usize].running.take()?;
-        tell(&running.remote);
-        let exit = running.exit.recv().ok();
+        let running = Vec::from_iter(with_parts(node).map(|node| self.slot(node).running.take()));
+        running.iter().flatten().for_each(|running| tell(&running.remote));
+        let exits =
+            Vec::from_iter(running.into_iter().flatten().filter_map(|running| running.exit.recv().ok()));
         self.release_worker(node);
-        exit
+        exits.into_iter().min_by_key(|exit| matches!(exit, Exit::Stopped))
+    }
+
+    fn slot(&mut self, node: NodeIndex) -> &mut Slot {
+        self.nodes.get_mut(&node).expect("a node that runs, or a replica")
+    }
+
+    /// The replica that is a node's primary now, if there is one.
+    pub fn primary(&self, node: NodeIndex) -> Option<NodeIndex> {
+        let is_primary = |replica: &NodeIndex| {
+            let worker = self.workers[self.nodes[replica].worker]
+                .1
+                .as_ref()
+                .filter(|_| replica.slot().is_some() && !self.ended(*replica));
+            let local = worker.and_then(|worker| self.site.local(&worker.station, *replica).ok());
+            local.is_some_and(|local| local.replica.status().is_primary)
+        };
+        self.deployment().replicas_of(node).into_iter().find(is_primary)
     }
 
     /// Waits until all running nodes have connected to their peers.
     pub fn wait_ready(&self, timeout: Duration) -> Result<(), StartError> {
         let start = Instant::now();
         loop {
-            let late = |(i, slot): (usize, &Slot)| match &slot.running {
-                Some(running) if !running.remote.ready() || running.has_exited() => Some(i),
+            let late = |(node, slot): (&NodeIndex, &Slot)| match &slot.running {
+                Some(running) if !running.remote.ready() || running.has_exited() => Some(*node),
                 _ => None,
             };
-            let late: Vec<usize> = self.nodes.iter().enumerate().filter_map(late).collect();
+            let late = Vec::from_iter(self.nodes.iter().filter_map(late));
             if late.is_empty() {
                 return Ok(());
             }
             if start.elapsed() > timeout {
-                let names = late.iter().map(|&i| self.site.names[i].clone());
+                let names = late.iter().map(|&node| self.site.name(node));
                 return Err(StartError::NotReady(names.collect()));
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -221,18 +242,17 @@ impl LocalCluster {
         for &node in &group {
             self.crash(node);
         }
-        group.into_iter().try_for_each(|node| self.run(node))
+        group.into_iter().flat_map(with_parts).try_for_each(|node| self.run(node))
     }
 
     /// The nodes that share fate with `node`, including `node`.
     fn group(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        fate_of(self.site.protocol.role_infos, &self.deployment().layout(), node)
+        restarted_with(&*self.site.protocol, self.deployment(), node)
     }
 
     /// A supervisor that considers all nodes already started.
     fn supervisor(&self) -> Supervisor {
-        let nodes = (0..self.nodes.len() as u32).map(NodeIndex);
-        let groups: BTreeSet<Vec<NodeIndex>> = nodes.map(|node| self.group(node)).collect();
+        let groups = BTreeSet::from_iter(self.deployment().nodes().into_iter().map(|node| self.group(node)));
         let mut supervisor = Supervisor::new(groups);
         supervisor.orders(Duration::ZERO);
         supervisor
@@ -249,7 +269,7 @@ impl LocalCluster {
 
     /// Whether a node has exited.
     pub fn ended(&self, node: NodeIndex) -> bool {
-        self.nodes[node.0 as usize].running.as_ref().is_none_or(Running::has_exited)
+        with_parts(node).any(|node| self.nodes[&node].running.as_ref().is_none_or(Running::has_exited))
     }
 
     /// Stops all nodes gracefully, and returns their exit reasons.
@@ -258,8 +278,11 @@ impl LocalCluster {
     }
 
     fn end(&mut self) -> Vec<Exit> {
-        self.nodes.iter().filter_map(|slot| slot.running.as_ref()).for_each(|running| running.remote.stop());
-        let nodes = (0..self.nodes.len() as u32).map(NodeIndex);
+        self.nodes
+            .values()
+            .filter_map(|slot| slot.running.as_ref())
+            .for_each(|running| running.remote.stop());
+        let nodes = self.deployment().nodes().into_iter();
         let exits = nodes.filter_map(|node| self.end_node(node, Remote::stop)).collect();
         journal::remove_unused(&self.deployment().data_dir);
         exits
@@ -279,7 +302,7 @@ impl SupervisedCluster {
     /// Why a node last exited on its own, or failed to start.
     pub fn exit_reason(&self, node: NodeIndex) -> Option<String> {
         let cluster = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cluster.as_ref()?.nodes[node.0 as usize].why_ended.clone()
+        cluster.as_ref()?.nodes.get(&node)?.why_ended.clone()
     }
 }
 
@@ -302,14 +325,13 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
         let supervisor = supervisor.get_or_insert_with(|| cluster.supervisor());
         let now = began.elapsed();
         let finished = |slot: &Slot| slot.running.as_ref().is_some_and(Running::has_exited);
-        let numbered = cluster.nodes.iter().zip(0..);
-        let mut ended: Vec<NodeIndex> =
-            numbered.filter(|(slot, _)| finished(slot)).map(|(_, i)| NodeIndex(i)).collect();
+        let ended = cluster.nodes.iter().filter(|(_, slot)| finished(slot)).map(|(node, _)| node.whole());
+        let mut ended = Vec::from_iter(BTreeSet::from_iter(ended));
         let mut evicted = Vec::new();
         for &node in &ended {
             let exit = cluster.crash(node);
             evicted.extend(matches!(exit, Some(Exit::Evicted { .. })).then_some(node));
-            cluster.nodes[node.0 as usize].why_ended = exit.map(|exit| exit.to_string());
+            cluster.slot(node).why_ended = exit.map(|exit| exit.to_string());
         }
         for order in supervisor.orders(now) {
             match order {
@@ -318,11 +340,14 @@ fn tend(cluster: &Mutex<Option<LocalCluster>>) {
                     ended.push(node);
                 }
                 Order::Start(node) => {
-                    if let Err(error) =
-                        cluster.site.check_present(node, true).and_then(|()| cluster.run(node))
+                    if let Err(error) = cluster
+                        .site
+                        .check_present(node, true)
+                        .and_then(|()| with_parts(node).try_for_each(|node| cluster.run(node)))
                     {
                         tracing::error!(node = %cluster.deployment().node_name(node), "cannot be started: {error}");
-                        cluster.nodes[node.0 as usize].why_ended = Some(error.to_string());
+                        cluster.crash(node);
+                        cluster.slot(node).why_ended = Some(error.to_string());
                         ended.push(node);
                     }
                 }

@@ -37,7 +37,7 @@ pub use supervisor::Restart;
 
 use crate::deploy::{Deployment, NodeProcess};
 use crate::start::{self, StartError};
-use anabranch_core::node::{NodeIndex, Protocol, fate_of};
+use anabranch_core::node::{NodeIndex, Protocol};
 use process::{OutputLine, Process, Stage};
 use spec::Spec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,9 +121,9 @@ pub struct Cluster {
     options: LaunchOptions,
     processes: Vec<Slot>,
     /// By node: the index of its process.
-    process_of: Vec<usize>,
+    process_of: BTreeMap<NodeIndex, usize>,
     /// The nodes' addresses, where known.
-    addresses: Vec<Option<SocketAddr>>,
+    addresses: BTreeMap<NodeIndex, Option<SocketAddr>>,
     /// Whether some nodes are started by other supervisors, perhaps on other hosts.
     apart: bool,
     heard: Receiver<OutputLine>,
@@ -189,18 +189,18 @@ impl Cluster {
         if let Some(error) = unusable.into_iter().flatten().next() {
             return Err(error);
         }
-        let (present, given) =
-            (BTreeSet::from_iter(deployment.present_nodes()), deployment.given_addresses());
-        let (mut processes, mut process_of, mut addresses) =
-            (Vec::new(), vec![0; given.len()], vec![None; given.len()]);
+        let present = BTreeSet::from_iter(deployment.present_nodes());
+        let given = BTreeMap::from_iter(deployment.nodes().into_iter().zip(deployment.given_addresses()));
+        let (mut processes, mut process_of, mut addresses) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for plan in deployment.processes(protocol.as_ref()) {
             let nodes = plan.nodes();
             // The address of an empty member slot need not be known, unless it shares a process with a member.
             let is_member = |node: &NodeIndex| present.contains(node) && !deployment.is_spare(*node);
             let is_needed = nodes.iter().any(is_member);
-            for node in nodes.iter().map(|node| node.0 as usize) {
-                process_of[node] = processes.len();
-                addresses[node] = Some(given[node]).filter(|address| address.port() != 0 || !is_needed);
+            for &node in &nodes {
+                process_of.insert(node, processes.len());
+                addresses
+                    .insert(node, Some(given[&node]).filter(|address| address.port() != 0 || !is_needed));
             }
             processes.push(Slot {
                 plan,
@@ -236,7 +236,7 @@ impl Cluster {
 
     /// A node's process id, if the node is running.
     pub fn pid(&self, node: NodeIndex) -> Option<u32> {
-        self.processes[self.process_of[node.0 as usize]].process.as_ref().map(Process::pid)
+        self.processes[self.process_of[&node]].process.as_ref().map(Process::pid)
     }
 
     /// The nodes that have exited since the last call.
@@ -251,16 +251,16 @@ impl Cluster {
 
     /// The nodes that share a node's fate, itself included.
     pub fn fate_of(&self, node: NodeIndex) -> Vec<NodeIndex> {
-        fate_of(self.protocol.role_infos, &self.deployment.layout(), node)
+        crate::replicas::restarted_with(&*self.protocol, &self.deployment, node)
     }
 
     fn slot(&mut self, node: NodeIndex) -> &mut Slot {
-        &mut self.processes[self.process_of[node.0 as usize]]
+        &mut self.processes[self.process_of[&node]]
     }
 
     /// The first node of each process that has one of `nodes`. It stands for that process.
     fn first_nodes(&self, nodes: &[NodeIndex]) -> BTreeSet<NodeIndex> {
-        nodes.iter().map(|node| self.processes[self.process_of[node.0 as usize]].nodes[0]).collect()
+        nodes.iter().map(|node| self.processes[self.process_of[node]].nodes[0]).collect()
     }
 
     /// The processes that are restarted together with that of `node`. A host's process resets its own nodes.
@@ -346,7 +346,7 @@ impl Cluster {
 
     /// Starts a node's process. A failure to start is recorded as an exit.
     fn start(&mut self, node: NodeIndex) {
-        let number = self.process_of[node.0 as usize];
+        let number = self.process_of[&node];
         let slot = &mut self.processes[number];
         slot.reported.clear();
         slot.incarnation += std::mem::take(&mut slot.resets);
@@ -437,7 +437,7 @@ impl Cluster {
                 };
                 process.stage = Stage::Listening;
                 for (&node, address) in slot.nodes.iter().zip(addresses) {
-                    self.addresses[node.0 as usize] = Some(address);
+                    self.addresses.insert(node, Some(address));
                     progress(Progress::Listening {
                         node: self.deployment.node_name(node),
                         address,
@@ -470,9 +470,9 @@ impl Cluster {
 
     /// Sends all addresses to the listening nodes, once every address is known.
     fn introduce(&mut self) {
-        let Some(addresses) = self.addresses.iter().copied().collect::<Option<Vec<SocketAddr>>>() else {
-            return;
-        };
+        let known = (!self.addresses.values().any(Option::is_none)).then(|| self.deployment.nodes());
+        let Some(nodes) = known else { return };
+        let addresses = Vec::from_iter(nodes.iter().filter_map(|node| self.addresses[node]));
         if self.deployment.addresses().as_ref() != Some(&addresses) {
             self.deployment.set_addresses(&addresses);
         }

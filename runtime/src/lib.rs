@@ -74,6 +74,7 @@ pub mod observe;
 pub mod private;
 #[doc(hidden)]
 pub mod replace;
+mod replicas;
 #[doc(hidden)]
 pub mod rescale;
 #[doc(hidden)]
@@ -95,6 +96,8 @@ pub use data_dir::StoreError;
 #[doc(hidden)]
 pub use data_dir::{found, found_new_roles, founders, has_run, preflight};
 pub use driver::Exit;
+#[doc(hidden)]
+pub use replicas::provide_replicas;
 pub use start::StartError;
 #[doc(hidden)]
 pub use start::{listen_at, raise_file_limit};

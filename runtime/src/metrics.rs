@@ -3,6 +3,7 @@
 //! Tools also read statistics from nodes of other versions. Fields that such a node lacks keep their defaults.
 
 pub use anabranch_core::host::Counters;
+pub use anabranch_core::replica::ReplicaStatus;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::fmt::{Display, Write as _};
@@ -83,6 +84,9 @@ pub struct NodeStats {
     pub alarms: Vec<String>,
     /// Problems that need attention although the node serves: the rows of `warning`.
     pub warnings: Vec<String>,
+    /// Present if the node is a replica. The other fields describe the replicated node only at its primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ReplicaStatus>,
     /// The node's counters.
     pub counters: Counters,
 }

@@ -132,24 +132,51 @@ impl LoopState {
     }
 }
 
-/// Starts the monitor thread, and returns the board that each of the `nodes` publishes to. Serves HTTP if `address` is
-/// given.
-pub(crate) fn start(
-    address: Option<SocketAddr>,
-    nodes: impl Iterator<Item = String>,
-) -> io::Result<Vec<Arc<Board>>> {
-    let boards = Vec::from_iter(nodes.map(|node| Arc::new(Board { node, ..Board::default() })));
+/// The boards of a process's nodes.
+#[derive(Clone, Default)]
+pub(crate) struct Boards(Arc<Mutex<Vec<Arc<Board>>>>);
+
+impl Boards {
+    /// Returns the board that `node` publishes to.
+    pub fn of(&self, node: String) -> Arc<Board> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = all.iter().find(|board| board.node == node).cloned();
+        known.unwrap_or_else(|| all.push_mut(Arc::new(Board { node, ..Board::default() })).clone())
+    }
+
+    /// Reports a node again.
+    pub fn add(&self, board: &Arc<Board>) {
+        self.remove(&board.node);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(board.clone());
+    }
+
+    /// Stops reporting a replica that has moved to another process.
+    pub fn remove(&self, node: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|board| board.node != node);
+    }
+
+    fn all(&self) -> Vec<Arc<Board>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Starts the monitor thread for `nodes`. Serves HTTP if `address` is given.
+pub(crate) fn start(address: Option<SocketAddr>, nodes: impl Iterator<Item = String>) -> io::Result<Boards> {
+    let boards = Boards(Arc::new(Mutex::new(
+        nodes.map(|node| Arc::new(Board { node, ..Board::default() })).collect(),
+    )));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let seen: Arc<[Arc<Board>]> = boards.clone().into();
+    let seen = boards.clone();
     std::thread::Builder::new().name("monitor".into()).spawn(move || {
         if let Some(address) = address {
             runtime.spawn(http::serve(address, seen.clone()));
         }
         runtime.block_on(async {
-            let mut logs = Vec::from_iter(seen.iter().map(|_| ProblemLog::default()));
+            let mut logs = BTreeMap::<String, ProblemLog>::new();
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                for (board, problem_log) in seen.iter().zip(&mut logs) {
+                for board in seen.all() {
+                    let problem_log = logs.entry(board.node.clone()).or_default();
                     let problems = board.loop_state().problems();
                     let (lasting, over) = problem_log.update(&problems);
                     lasting.iter().for_each(|problem| tracing::warn!(node = %board.node, "{}", problem.text));

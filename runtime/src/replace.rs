@@ -7,12 +7,13 @@
 //!   rows never meet ([`GroupPolicy::is_replaced_alone`]).
 
 use crate::data_dir::{self, Nodes, SUPERSEDED, StoreError};
-use crate::deploy::{Deployment, Durability};
+use crate::deploy::{Deployment, Durability, NodeRef};
 use crate::wal::journal::JOURNALS;
 use crate::wal::{self, LOCK};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::host::GroupPolicy;
 use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
+use anabranch_core::replica::PARTS;
 use anabranch_core::wal::journal::{MARKER, Marker};
 use anabranch_core::wal::{claim, incarnation, is_new};
 use std::fmt;
@@ -73,8 +74,8 @@ impl From<DiskError> for ReplaceError {
 pub const BRIEF_START: Duration = Duration::from_secs(3);
 
 /// Whether a node's data directory has state that the node could still use, and that [`replace`] would discard.
-pub fn has_state(deployment: &Deployment, position: NodePosition) -> bool {
-    let node_dir = deployment.node_dir(position);
+pub fn has_state(deployment: &Deployment, node: impl NodeRef) -> bool {
+    let node_dir = deployment.node_dir(node);
     let filled = || wal::open_disk(&node_dir).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
     node_dir.is_dir() && !node_dir.join(SUPERSEDED).exists() && filled()
 }
@@ -144,6 +145,37 @@ pub fn replace(
     // A worker also retries its failed nodes.
     let starts_briefly = deployment.workers.is_some()
         || fate_of(protocol.role_infos, &deployment.layout(), deployment.layout().index(position)).len() > 1;
+    let kept = start_all_empty(protocol, deployment, &positions, starts_briefly, 0)?;
+    Ok(positions.iter().zip(kept).find_map(|(one, aside)| aside.filter(|_| *one == position)))
+}
+
+/// Like [`replace`], for a replica: it will get the state from the rest of its group. Its next incarnations are above
+/// `least`, which is [what the group reports](anabranch_core::replica::ReplicaStatus::next_incarnation).
+pub fn replace_replica(
+    deployment: &Deployment,
+    replica: NodeIndex,
+    least: u64,
+) -> Result<Option<PathBuf>, ReplaceError> {
+    let unsupported = |why| StoreError::Data(deployment.data_dir.clone(), io::Error::other(why));
+    let (protocol, parts) =
+        (crate::replicas::replication().map_err(unsupported)?.protocol(), deployment.of_parts(replica));
+    let instance = replica.slot().expect("a replica").into();
+    let positions = PARTS.map(|role| NodePosition { role, instance, partition: 0 });
+    let mut kept = start_all_empty(protocol, &parts, &positions, deployment.workers.is_some(), least)?;
+    let list = Nodes::of(&deployment.data_dir)
+        .map_err(|error| StoreError::Data(deployment.data_dir.clone(), error))?;
+    list.list(&deployment.node_name(replica), data_dir::FOUNDERS, 0)?;
+    Ok(kept.pop().flatten())
+}
+
+/// Empties several data directories, and returns where the old files of each are.
+fn start_all_empty(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    positions: &[NodePosition],
+    starts_briefly: bool,
+    least: u64,
+) -> Result<Vec<Option<PathBuf>>, ReplaceError> {
     // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &NodePosition| loop {
@@ -155,14 +187,11 @@ pub fn replace(
         }
     };
     let disks: Vec<_> = positions.iter().map(lock).collect::<Result<_, _>>()?;
-    let mut kept = None;
-    for (one, disk) in positions.into_iter().zip(disks) {
-        let aside = start_empty(protocol, deployment, one, disk)?;
-        if one == position {
-            kept = aside;
-        }
-    }
-    Ok(kept)
+    positions
+        .iter()
+        .zip(disks)
+        .map(|(one, disk)| start_empty(protocol, deployment, *one, disk, least))
+        .collect()
 }
 
 /// The name of the journal that has the last records of a data directory, as it does after a crash of its process.
@@ -193,13 +222,14 @@ fn start_empty(
     deployment: &Deployment,
     position: NodePosition,
     mut disk: Box<dyn Disk>,
+    least: u64,
 ) -> Result<Option<PathBuf>, ReplaceError> {
     let node = deployment.node_name(position);
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);
     let node_dir = deployment.node_dir(position);
     let own = |error| StoreError::Data(node_dir.clone(), error);
     let begun = Nodes::of(&deployment.data_dir).map_err(data)?;
-    let last = incarnation(&mut disk).max(begun.later(&node));
+    let last = incarnation(&mut disk).max(begun.later(&node)).max(least);
     let mut files = disk.list()?;
     files.retain(|name| name != LOCK);
     let mut places = (1..).map(|n| node_dir.join(format!("lost-{n}")));

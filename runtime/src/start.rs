@@ -1,11 +1,14 @@
 //! Starts nodes: binds their sockets, recovers their state, and builds their drivers.
 
+mod replicas;
+
 use crate::calls::{self, Calling};
 use crate::data_dir::{self, Sampler, Store, StoreError};
 use crate::deploy::names::Names;
 use crate::deploy::{Deployment, Durability, NodeProcess, Syncs, directory};
 use crate::driver::{Driver, Exit, Remote, Setting};
 use crate::observe::{EventFile, Observer, Subscription};
+use crate::replicas::{Local, with_parts};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
 use crate::worker::{Station, Worker};
@@ -13,12 +16,13 @@ use anabranch_core::host::{Config, STRANGERS, SpeculationConfig};
 use anabranch_core::link::directory::Directory;
 use anabranch_core::link::hello::Dialler;
 use anabranch_core::node::{Ids, Node, NodeIndex, NodePosition, Protocol, Setup};
+use anabranch_core::replica::Slots;
 use anabranch_core::wal::{Catalog, RebuildError};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, TcpListener};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
 /// On a worker with more nodes, each round finds the caches cold, and housekeeping is much of an idle node's cost.
@@ -177,6 +181,8 @@ pub(crate) fn check(protocol: &dyn Protocol, deployment: &Deployment) -> Result<
         problems.push(format!("`{}` has zero instances", role.name));
     }
     problems.extend(calls::check(protocol));
+    problems
+        .extend(crate::replicas::replication().err().filter(|_| deployment.has_replicas()).map(String::from));
     if problems.is_empty() { Ok(()) } else { Err(StartError::Invalid(problems)) }
 }
 
@@ -187,12 +193,18 @@ pub(crate) fn security(deployment: &Deployment, node: NodeIndex) -> Result<Secur
 }
 
 /// What the nodes of one process share.
+#[derive(Clone)]
 pub(crate) struct Site {
     pub protocol: Arc<dyn Protocol>,
-    pub deployment: Deployment,
-    /// Of all nodes, by number.
+    pub deployment: Arc<Deployment>,
+    /// Of all nodes of the layout, by number. A replicated node has the address of its first replica.
     pub names: Arc<[String]>,
     addresses: Arc<[SocketAddr]>,
+    pub groups: Arc<[Slots]>,
+    /// The address of each node that runs.
+    pub located: Arc<BTreeMap<NodeIndex, SocketAddr>>,
+    /// The replicas that have started here.
+    locals: Arc<Mutex<BTreeMap<NodeIndex, std::sync::Weak<Local>>>>,
     /// Whether the process has other work than these nodes.
     is_embedded: bool,
     /// The most connections of clients at one worker.
@@ -209,26 +221,45 @@ impl Site {
         is_embedded: bool,
     ) -> Result<Site, StartError> {
         let guests = room_for_clients(&deployment, process, addresses)?;
-        let (names, addresses) = (deployment.node_names().into(), addresses.into());
-        Ok(Site { protocol, deployment, names, addresses, is_embedded, guests })
+        let located = Vec::from_iter(deployment.nodes().into_iter().zip(addresses.iter().copied()));
+        let firsts =
+            located.chunk_by(|one, other| one.0.logical() == other.0.logical()).map(|group| group[0].1);
+        Ok(Site {
+            protocol,
+            names: deployment.node_names().into(),
+            addresses: firsts.collect(),
+            groups: deployment.groups().into(),
+            located: Arc::new(located.into_iter().collect()),
+            locals: Arc::default(),
+            deployment: Arc::new(deployment),
+            is_embedded,
+            guests,
+        })
+    }
+
+    /// The name of a node, of a replica, or of a part of one.
+    pub fn name(&self, node: NodeIndex) -> String {
+        self.deployment.node_name(node)
     }
 
     /// Starts the worker of `nodes`, which share an address.
     pub fn worker(&self, listener: TcpListener, nodes: &[NodeIndex]) -> io::Result<Worker> {
         let (address, guests) =
-            (self.addresses[nodes[0].0 as usize], self.deployment.workers.as_ref().map(|_| self.guests));
-        let name = guests.map_or_else(
-            || self.names[nodes[0].0 as usize].clone(),
-            |_| format!("worker {}", address.port()),
-        );
-        Worker::spawn(&name, listener, address, nodes.to_vec(), guests)
+            (self.located[&nodes[0]], self.deployment.is_multiplexed().then_some(self.guests));
+        let name = match self.deployment.workers {
+            Some(_) => format!("worker {}", address.port()),
+            None => self.name(nodes[0]),
+        };
+        let nodes = nodes.iter().copied().flat_map(with_parts).map(|node| (node, self.name(node)));
+        Worker::spawn(&name, listener, address, nodes.collect(), guests)
     }
 
     /// Fails if a node that has run has lost its data directory. `has_run` is what the caller knows of that.
     pub fn check_present(&self, node: NodeIndex, has_run: bool) -> Result<(), StartError> {
-        let position = self.deployment.layout().position(node).expect("a node of the layout");
+        // The parts of a replica always have state, which they check when they start.
+        let Some(position) = self.deployment.layout().position(node) else { return Ok(()) };
         data_dir::check_present(self.protocol.as_ref(), &self.deployment, position, has_run)
-            .map_err(|error| StartError::Store { node: self.names[node.0 as usize].clone(), error })
+            .map_err(|error| StartError::Store { node: self.name(node), error })
     }
 
     /// Builds a node's driver, and recovers the node from its WAL if it has one. `incarnation` is used only for nodes
@@ -240,34 +271,129 @@ impl Site {
         incarnation: u64,
         observer: Option<Box<dyn Observer>>,
     ) -> Result<Driver, StartError> {
-        let position = self.deployment.layout().position(node).expect("a node of the layout");
-        let start = AssertUnwindSafe(|| driver(self, worker, position, incarnation, observer));
-        catch_unwind(start).unwrap_or_else(|panic| {
-            let (node, reason) = (self.names[node.0 as usize].clone(), Exit::panicked(&*panic).to_string());
-            Err(StartError::Process { node, reason })
+        let start = AssertUnwindSafe(|| match (node.slot(), node.part_role()) {
+            (Some(_), Some(role)) => self.start_part(worker, node, role),
+            (Some(_), None) => self.start_replica(worker, node, observer),
+            (None, _) => {
+                let position = self.deployment.layout().position(node).expect("a node of the layout");
+                let security = security(&self.deployment, node)?;
+                let (config, setting, state) =
+                    prepare(self, worker, (node, position), security, incarnation, observer)?;
+                Driver::new(config, setting, state).map_err(|exit| self.unstarted(node, exit))
+            }
+        });
+        catch_unwind(start).unwrap_or_else(|panic| Err(self.unstarted(node, Exit::panicked(&*panic))))
+    }
+
+    fn unstarted(&self, node: NodeIndex, exit: Exit) -> StartError {
+        match exit {
+            Exit::Store(error) => StartError::Store { node: self.name(node), error },
+            Exit::Io(error) => StartError::Io(error),
+            other => StartError::Process { node: self.name(node), reason: other.to_string() },
+        }
+    }
+
+    /// The arguments for creating an incarnation of a node, and the number of ids that it skips.
+    fn setup(&self, position: NodePosition, incarnation: u64, replaced: bool) -> (Setup, u64) {
+        let (layout, params, salt) =
+            (self.deployment.layout(), self.deployment.params.clone(), RandomState::new().hash_one(0));
+        // Half of the counter's 40 bits' range stays free.
+        (
+            Setup {
+                layout,
+                position,
+                params,
+                incarnation,
+                replaced,
+                ids: Ids::Counted { name: salt as u16 },
+            },
+            salt >> 25,
+        )
+    }
+
+    /// The settings of a host that do not depend on a data directory.
+    fn config(&self, position: NodePosition, incarnation: u64) -> Config {
+        let (protocol, deployment, boot) =
+            (&*self.protocol, &self.deployment, crate::transport::fresh_boot());
+        let mut config =
+            Config::new(protocol, &deployment.layout(), position, self.names.clone(), incarnation, boot);
+        (config.limits, config.guests, config.replicas) =
+            (deployment.limits, self.guests, self.groups.clone());
+        (config.deployment, config.durability) = (deployment.id(), deployment.durability_hash(protocol));
+        config.version.compatible = deployment.compatible.clone();
+        let agreed = deployment.agreed_params(protocol).into_iter();
+        config.agreed_params = agreed.fold(0, |all: u64, (_, hash)| all.rotate_left(7) ^ hash);
+        config
+    }
+
+    /// The setting of a driver without a data directory. `node` is its index on the worker.
+    fn setting(
+        &self,
+        worker: &Arc<Station>,
+        (node, position): (NodeIndex, NodePosition),
+        name: String,
+        security: Security,
+        directory: &Directory,
+    ) -> io::Result<Setting> {
+        let (protocol, deployment, mut addresses) =
+            (&self.protocol, &*self.deployment, self.addresses.clone());
+        if !directory.changes().is_empty() {
+            directory::move_to(directory, Arc::make_mut(&mut addresses));
+        }
+        let traces = deployment
+            .traces
+            .as_ref()
+            .map(|options| Traces::new(protocol, &deployment.name, &name, &options.dir));
+        let replica = Some(node).filter(|node| node.slot().is_some() && node.part_role().is_none());
+        Ok(Setting {
+            protocol: protocol.clone(),
+            position,
+            layout: deployment.layout(),
+            addresses,
+            groups: self.groups.clone(),
+            located: self.located.clone(),
+            names: Names::of(deployment),
+            drain: crate::rescale::drain::Drain::new(protocol.as_ref(), deployment, position),
+            directory: deployment
+                .directory_file(replica.unwrap_or(deployment.layout().index(position)), self.names.clone()),
+            security,
+            is_embedded: self.is_embedded,
+            has_workers: deployment.workers.is_some(),
+            worker: worker.clone(),
+            remote: worker.remote(node),
+            store: None,
+            replica: None,
+            sampler: Sampler::default(),
+            calling: None,
+            subscription: None,
+            traces: traces.transpose()?,
+            name,
         })
+    }
+
+    /// Starts the thread for the calls of an incarnation, if its role makes any.
+    fn calling(&self, position: NodePosition, name: &str, remote: Remote) -> io::Result<Option<Calling>> {
+        Calling::start(&self.protocol, position, self.deployment.id(), name, move || remote.wake())
     }
 }
 
-fn driver(
+/// Recovers a node or a part. `node` is its index on the worker, and `position` its place in the site's deployment.
+fn prepare(
     site: &Site,
     worker: &Arc<Station>,
-    position: NodePosition,
+    (node, position): (NodeIndex, NodePosition),
+    security: Security,
     incarnation: u64,
     observer: Option<Box<dyn Observer>>,
-) -> Result<Driver, StartError> {
-    let Site { protocol, deployment, names, guests, .. } = site;
+) -> Result<(Config, Setting, Box<dyn Node>), StartError> {
+    let (Site { protocol, names, .. }, deployment) = (site, &*site.deployment);
     // From here on, untrusted input can choose table keys, so seed the hashes with a secret.
     anabranch_core::tables::seed_hashes(RandomState::new().hash_one(0));
-    let (layout, name) = (deployment.layout(), deployment.node_name(position));
-    let security = security(deployment, layout.index(position))?;
-    let (hosts, index, mut addresses) =
-        (Names::of(deployment), layout.index(position), site.addresses.clone());
+    let (index, name) = (deployment.layout().index(position), deployment.node_name(position));
     // A supervisor may have read the file while the node's name did not resolve, or had another address.
-    let address = hosts.locate(addresses[index.0 as usize]).unwrap_or(addresses[index.0 as usize]);
+    let address = site.addresses[index.0 as usize];
+    let address = Names::of(deployment).locate(address).unwrap_or(address);
     let failed = |error| StartError::Store { node: name.clone(), error };
-    let remote = worker.remote(index);
-    let waker = |remote: Remote| move || remote.wake();
     let mut unannounced = Directory::default();
     let mut opened = match deployment.durability {
         Durability::Off => {
@@ -283,13 +409,14 @@ fn driver(
         Durability::GroupCommit | Durability::Speculative => {
             let is_here = || data_dir::check_place(deployment, position, address);
             is_here().map_err(failed)?;
-            let journal = |options| worker.journal(index, &deployment.data_dir, names, options);
+            let journal = |options| worker.journal(node, &deployment.data_dir, options);
+            let remote = worker.remote(node);
             let store = Store::open(
                 protocol.as_ref(),
                 deployment,
                 position,
                 names.clone(),
-                waker(remote.clone()),
+                move || remote.wake(),
                 journal,
             );
             let store = store.map_err(failed)?;
@@ -299,108 +426,66 @@ fn driver(
         }
     };
     let incarnation = opened.as_ref().map_or(incarnation, |store| store.incarnation());
-    let salt = RandomState::new().hash_one(&name);
-    let setup = Setup {
-        layout: layout.clone(),
-        position,
-        params: deployment.params.clone(),
-        incarnation,
-        replaced: opened.as_ref().is_some_and(Store::replaced),
-        ids: Ids::Counted { name: salt as u16 },
-    };
-    let mut node = protocol.node(setup);
-    // Half of the counter's 40 bits' range stays free.
-    node.skip_ids(salt >> 25);
-    let own = deployment.speculates(protocol.as_ref())[layout.index(position).0 as usize];
+    let (setup, skipped) = site.setup(position, incarnation, opened.as_ref().is_some_and(Store::replaced));
+    let mut state = protocol.node(setup);
+    state.skip_ids(skipped);
+    let own = deployment.speculates(protocol.as_ref())[index.0 as usize];
     if !own {
-        node.record_histories();
+        state.record_histories();
     }
     let (speculates, sampler) = match &mut opened {
         Some(store) => {
-            recover(protocol.as_ref(), deployment, position, store, node.as_mut()).map_err(failed)?
+            recover(protocol.as_ref(), deployment, position, store, state.as_mut()).map_err(failed)?
         }
         None => Default::default(),
     };
     if opened.is_none() {
-        node.without_log();
+        state.without_log();
     }
-    node.begin();
-    protocol.functions.as_deref().inspect(|functions| functions.recovered(&*node));
-    let observer = match (observer, &deployment.events_dir) {
-        (None, Some(node_dir)) => Some(event_file(protocol.as_ref(), node_dir, &name, opened.as_mut())?),
-        (observer, _) => observer,
-    };
-    let boot = crate::transport::fresh_boot();
-    let mut config = Config::new(protocol.as_ref(), &layout, position, names.clone(), incarnation, boot);
-    (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, *guests);
-    config.durability = deployment.durability_hash(protocol.as_ref());
-    config.version.compatible = deployment.compatible.clone();
-    if worker.nodes.len() > MANY_NODES {
+    state.begin();
+    protocol.functions.as_deref().inspect(|functions| functions.recovered(&*state));
+    let (subscription, event_file) = subscribe(site, position, &name, observer)?;
+    let mut config = site.config(position, incarnation);
+    (config.speculates, config.address) = (speculates, Some(address));
+    if worker.len() > MANY_NODES {
         config.pace.housekeeping *= 2;
     }
-    config.deployment = deployment.id();
-    let agreed = deployment.agreed_params(protocol.as_ref()).into_iter();
-    config.agreed_params = agreed.fold(0, |all: u64, (_, hash)| all.rotate_left(7) ^ hash);
-    config.address = Some(address);
-    if let Some(store) = &opened {
+    if let Some(store) = &mut opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
         config.has_diverged = store.has_diverged();
         config.stateless = Catalog::of(protocol.as_ref(), position.role).is_empty();
+        event_file.into_iter().for_each(|file| store.sync_before_snapshots(file));
     }
     config.directory = deployment.directory()?;
     config.directory.merge(&unannounced);
-    if !config.directory.changes().is_empty() {
-        directory::move_to(&config.directory, Arc::make_mut(&mut addresses));
-    }
-    if config.directory.is_absent(layout.index(position).0) {
+    if config.directory.is_absent(index.0) {
         tracing::info!(node = %name, "waiting to be added with `anabranch member add`");
     }
-    let traces = match &deployment.traces {
-        Some(options) => Some(Traces::new(protocol, &deployment.name, &name, &options.dir)?),
-        None => None,
-    };
+    let setting = site.setting(worker, (node, position), name.clone(), security, &config.directory)?;
     if let Some(store) = &mut opened {
         store.keep_program(&data_dir::Program::of(protocol.as_ref(), position.role)).map_err(failed)?;
         store.mark_in_use().map_err(failed)?;
         store.keep_numbers(own).map_err(failed)?;
     }
-    let setting = Setting {
-        protocol: protocol.clone(),
-        position,
-        layout: layout.clone(),
-        addresses,
-        names: hosts,
-        drain: crate::rescale::drain::Drain::new(protocol.as_ref(), deployment, position),
-        directory: deployment.directory_file(position, names.clone()),
-        security,
-        is_embedded: site.is_embedded,
-        worker: worker.clone(),
-        store: opened,
-        sampler,
-        calling: Calling::start(protocol, position, deployment.id(), &name, waker(remote.clone()))?,
-        remote,
-        subscription: observer.map(|observer| Subscription::new(protocol.as_ref(), position, observer)),
-        traces,
-    };
-    Driver::new(config, setting, node).map_err(|exit| match exit {
-        Exit::Store(error) => failed(error),
-        Exit::Io(error) => StartError::Io(error),
-        other => StartError::Process { node: name.clone(), reason: other.to_string() },
-    })
+    let calling = site.calling(position, &name, setting.remote.clone())?;
+    Ok((config, Setting { store: opened, sampler, calling, subscription, ..setting }, state))
 }
 
-/// Opens the file that receives a node's durable events.
-fn event_file(
-    protocol: &dyn Protocol,
-    node_dir: &std::path::Path,
-    node: &str,
-    store: Option<&mut Store>,
-) -> Result<Box<dyn Observer>, StartError> {
-    let events = EventFile::open(&node_dir.join(format!("{node}.events")), protocol)?;
-    if let (Some(store), Some(file)) = (store, events.unsynced()) {
-        store.sync_before_snapshots(file);
+/// The receiver of a node's durable events: `observer`, or else a file in `events_dir`. Also returns that file, if it
+/// must be fsynced before the node forgets events.
+fn subscribe(
+    site: &Site,
+    position: NodePosition,
+    name: &str,
+    mut observer: Option<Box<dyn Observer>>,
+) -> io::Result<(Option<Subscription>, Option<Arc<std::fs::File>>)> {
+    let mut unsynced = None;
+    if let (None, Some(dir)) = (&observer, &site.deployment.events_dir) {
+        let events = EventFile::open(&dir.join(format!("{name}.events")), &*site.protocol)?;
+        unsynced = events.unsynced();
+        observer = Some(Box::new(events));
     }
-    Ok(Box::new(events))
+    Ok((observer.map(|observer| Subscription::new(&*site.protocol, position, observer)), unsynced))
 }
 
 /// Recovers `node` from its WAL. Returns the settings of speculation, if the node speculates, and its sampler.
@@ -448,8 +533,9 @@ fn room_for_clients(
     let Some(most) = raise_file_limit() else { return Ok(usize::MAX) };
     let (peers, workers) = (BTreeSet::from_iter(addresses).len(), process.workers.len());
     // A worker's strangers may wait for their preambles, or be trunks.
-    let strangers = if deployment.workers.is_some() { 2 * STRANGERS + 2 * PER_NODE } else { STRANGERS };
-    let further = if deployment.durability == Durability::Off { 0 } else { process.nodes().len() - 1 };
+    let strangers = if deployment.is_multiplexed() { 2 * STRANGERS + 2 * PER_NODE } else { STRANGERS };
+    let nodes = process.nodes().into_iter().flat_map(with_parts).count();
+    let further = if deployment.durability == Durability::Off { 0 } else { nodes - 1 };
     let reserved =
         OWN + PER_NODE * further + workers * (2 * peers + strangers) + crate::monitor::http::CONNECTIONS;
     let room = usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(reserved) / workers;

@@ -4,7 +4,7 @@
 //! each other worker. One thread does all of this, without tasks, because at low load each extra wake-up costs more
 //! than the tick.
 //!
-//! Without `workers` in the deployment, a worker has one node, whose connections are plain sockets and whose WAL has
+//! Without `workers` or replicas in the deployment, a worker has one node, whose connections are plain sockets and whose WAL has
 //! its own fsyncs.
 //!
 //! **Invariant.** Only ticks run on this thread. Recovery, the snapshot of a large state and the closing of a WAL run
@@ -17,14 +17,16 @@ mod trunks;
 use crate::driver::{Driver, Exit, Next, Remote};
 use crate::wal::journal::SharedJournal;
 use crate::wal::{OpenError, WalOptions};
+use anabranch_core::link::directory::Directory;
 use anabranch_core::node::NodeIndex;
 use event_loop::EventLoop;
 use mio::{Poll, Registry, Token, Waker};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::thread::JoinHandle;
 use trunks::Trunks;
 
@@ -58,7 +60,7 @@ impl Drop for OnExit {
     }
 }
 
-/// Each message but the last names a slot.
+/// Each message but the last two names a slot.
 enum Message {
     Run(usize, Box<Driver>, OnExit),
     /// The end of a round on another thread.
@@ -66,6 +68,8 @@ enum Message {
     Wake(usize),
     /// Why the node does not run.
     Down(usize, String),
+    /// The number of slots has grown.
+    Slots(usize),
     Shutdown,
 }
 
@@ -95,22 +99,46 @@ pub(crate) struct Network {
     /// The worker's address in the deployment.
     pub address: SocketAddr,
     pub registry: Registry,
-    /// Present if the deployment has `workers`.
+    /// Present if the deployment has `workers` or replicas.
     pub trunks: Option<Trunks>,
 }
 
 /// What a worker's nodes use of it, from any thread.
 pub(crate) struct Station {
-    /// In ascending order. A node's position is its *slot*.
-    pub nodes: Vec<NodeIndex>,
+    /// Each node's *slot*, and its name. Slots are numbered from 0, and a replica that moves here gets the next ones.
+    nodes: RwLock<BTreeMap<NodeIndex, (usize, String)>>,
     pub network: Network,
+    /// Starts a replica with empty state in this process, or says why that is impossible.
+    pub on_join: OnceLock<Box<dyn Fn(NodeIndex, Directory) -> Result<(), String> + Send + Sync>>,
     inbox: Arc<Inbox>,
     journal: Mutex<Option<Arc<SharedJournal>>>,
 }
 
 impl Station {
+    fn nodes(&self) -> RwLockReadGuard<'_, BTreeMap<NodeIndex, (usize, String)>> {
+        self.nodes.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn slot(&self, node: NodeIndex) -> usize {
-        self.nodes.binary_search(&node).expect("a node of this worker")
+        self.nodes().get(&node).expect("a node of this worker").0
+    }
+
+    /// The number of slots.
+    pub fn len(&self) -> usize {
+        self.nodes().len()
+    }
+
+    /// The nodes, with the parts of replicas.
+    pub fn indices(&self) -> Vec<NodeIndex> {
+        self.nodes().keys().copied().collect()
+    }
+
+    /// Gives a slot to another node.
+    pub fn add(&self, node: NodeIndex, name: String) {
+        let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
+        let slot = nodes.len();
+        nodes.entry(node).or_insert((slot, name));
+        self.inbox.send(Message::Slots(nodes.len()));
     }
 
     fn current_journal(&self) -> MutexGuard<'_, Option<Arc<SharedJournal>>> {
@@ -122,17 +150,17 @@ impl Station {
         Remote::new(self.inbox.clone(), self.slot(node))
     }
 
-    /// The journal, and the node's slot, unless the node is alone. `names` are those of all nodes.
+    /// The journal, and the node's slot, unless the node is alone.
     pub fn journal(
         &self,
         node: NodeIndex,
         data_dir: &Path,
-        names: &[String],
         options: WalOptions,
     ) -> Result<Option<(Arc<SharedJournal>, usize)>, OpenError> {
         let mut journal = self.current_journal();
-        if self.nodes.len() > 1 && journal.as_ref().is_none_or(|journal| journal.lock().failed.is_some()) {
-            let nodes = Vec::from_iter(self.nodes.iter().map(|node| &*names[node.0 as usize]));
+        if self.len() > 1 && journal.as_ref().is_none_or(|journal| journal.lock().failed.is_some()) {
+            let all = self.nodes().clone();
+            let nodes = Vec::from_iter(all.values().map(|(_, name)| &**name));
             let inbox = self.inbox.clone();
             let wake = Box::new(move || _ = inbox.waker.wake());
             *journal = Some(Arc::new(SharedJournal::create(data_dir, &nodes, options, wake)?));
@@ -154,19 +182,21 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// Starts a worker without running nodes. `guests` is the most connections of clients that it takes, if the
-    /// deployment has `workers`.
+    /// deployment has `workers` or replicas.
     pub fn spawn(
         name: &str,
         listener: TcpListener,
         address: SocketAddr,
-        nodes: Vec<NodeIndex>,
+        nodes: Vec<(NodeIndex, String)>,
         guests: Option<usize>,
     ) -> io::Result<Worker> {
         let (poll, (messages, received)) = (Poll::new()?, channel());
         let inbox = Arc::new(Inbox { messages, waker: Waker::new(poll.registry(), token(INBOX, 0))? });
         let trunks = guests.map(|_| poll.registry().try_clone().map(Trunks::new)).transpose()?;
         let network = Network { address, registry: poll.registry().try_clone()?, trunks };
-        let station = Arc::new(Station { nodes, network, inbox, journal: Mutex::default() });
+        let nodes = RwLock::new((0..).zip(nodes).map(|(slot, (node, name))| (node, (slot, name))).collect());
+        let station =
+            Arc::new(Station { nodes, network, on_join: OnceLock::new(), inbox, journal: Mutex::default() });
         let event_loop = EventLoop::new(station.clone(), poll, listener, received, guests.unwrap_or(0))?;
         Ok(Worker { station, thread: Some(spawn(name, || event_loop.run())?) })
     }

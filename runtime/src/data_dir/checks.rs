@@ -245,11 +245,19 @@ pub(crate) fn check_place(
     }
 }
 
+/// The protocol that a data directory names: that of a node, or of a part of one of its replicas.
+pub(crate) fn owner_protocol(protocol: &str, is_part: bool) -> String {
+    if is_part { format!("replicas of {protocol}") } else { protocol.into() }
+}
+
 /// The owner of a node's data directory.
 pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, position: NodePosition) -> Identity {
     Identity {
         deployment: deployment.name.clone(),
-        protocol: protocol.name.to_string(),
+        protocol: match deployment.group {
+            Some(_) => owner_protocol(&deployment.protocol, true),
+            None => owner_protocol(protocol.name, false),
+        },
         node: deployment.node_name(position),
         catalog: Catalog::of(protocol, position.role).encode(),
     }

@@ -34,6 +34,8 @@ pub enum StoreError {
         /// A role that has data there, and that the protocol no longer has.
         removed: Option<String>,
     },
+    /// This replica has been removed from its group, or has not been added yet.
+    NotMember(String),
     /// This role has data, and the protocol no longer has it.
     RoleRemoved(String),
     /// An `agreed` parameter has another value than at the first start.
@@ -141,6 +143,12 @@ impl fmt::Display for StoreError {
                 let renamed = "has data here, and this version has no such role: if it was renamed, give it its old name";
                 removed.iter().try_for_each(|role| write!(f, "\n  help: `{role}` {renamed}"))
             }
+            StoreError::NotMember(replica) => write!(
+                f,
+                "{replica} is not a member of its group\n  \
+                 help: `anabranch place --running` adds it, if the deployment file lists it. If that command has \
+                 removed it, stop it where it has a process of its own, and delete its data directories"
+            ),
             StoreError::RoleRemoved(role) => write!(
                 f,
                 "this version has no role `{role}`, whose data would be left behind\n  \

@@ -3,10 +3,11 @@
 //! An empty data directory does not show whether its node is new, or has lost its disk together with the node list. So
 //! such a node starts only if the node list has a line `NODE.init`. Once it has started, it is listed as having run.
 
-use super::{Nodes, StoreError, may_lose};
-use crate::deploy::{Deployment, Durability, RoleDeployment};
+use super::{Nodes, StoreError, owner_protocol};
+use crate::deploy::{Deployment, Durability};
 use crate::wal::Unlocked;
-use anabranch_core::node::{NodeIndex, Protocol};
+use anabranch_core::node::{NodeIndex, NodePosition, Protocol};
+use anabranch_core::replica::SLOTS;
 use anabranch_core::wal::{Catalog, owner};
 use std::collections::BTreeSet;
 
@@ -16,20 +17,16 @@ const WAITS: &str = "waits";
 
 /// The nodes that must be founded. A spare is admitted by the others instead.
 pub fn founders(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<NodeIndex> {
-    let layout = deployment.layout();
-    let mut nodes = Vec::new();
-    for role in (0..deployment.roles.len() as u16).filter(|_| deployment.durability != Durability::Off) {
-        let RoleDeployment { instances, partitions, spare, .. } = deployment.roles[usize::from(role)];
-        let (first, count) = (layout.first(role), instances.saturating_sub(spare) * partitions);
-        // Only a role's first node can be the fencing coordinator, so the second stands for all others.
-        let is_founder =
-            |node| layout.position(NodeIndex(node)).is_some_and(|at| may_lose(protocol, deployment, at));
-        nodes.extend((count > 0 && is_founder(first)).then_some(first));
-        nodes.extend(
-            (count > 1 && is_founder(first + 1)).then_some(first + 1..first + count).into_iter().flatten(),
-        );
-    }
-    nodes.into_iter().map(NodeIndex).collect()
+    let (layout, coordinator) = (deployment.layout(), deployment.fencing_coordinator(protocol));
+    let is_durable =
+        Vec::from_iter((0..layout.roles.len() as u16).map(|role| !Catalog::of(protocol, role).is_empty()));
+    let is_founder = |&node: &NodeIndex| {
+        let has_state =
+            |position: NodePosition| is_durable[usize::from(position.role)] || coordinator == Some(node);
+        node.slot().is_some() || layout.position(node).is_some_and(has_state) && !deployment.is_spare(node)
+    };
+    let nodes = deployment.nodes().into_iter().filter(|_| deployment.durability != Durability::Off);
+    nodes.filter(is_founder).collect()
 }
 
 /// Whether a node has run in this `data_dir`.
@@ -66,8 +63,13 @@ pub(super) fn check_sizes(protocol: &dyn Protocol, deployment: &Deployment) -> R
 /// For a supervisor of all nodes: founds the roles of which no node has run. If that fails, the nodes say why.
 pub fn found_new_roles(protocol: &dyn Protocol, deployment: &Deployment) {
     let (layout, mut nodes) = (deployment.layout(), founders(protocol, deployment));
-    let role = |node: &NodeIndex| layout.position(*node).map(|position| position.role);
-    let old = BTreeSet::from_iter(nodes.iter().filter(|node| has_run(deployment, **node)).map(role));
+    let role = |node: &NodeIndex| layout.position(node.logical()).map(|position| position.role);
+    // Replicas may have moved to other member slots.
+    let has_run = |node: &&NodeIndex| match node.slot() {
+        Some(_) => (0..SLOTS).any(|slot| has_run(deployment, node.replica(slot))),
+        None => has_run(deployment, **node),
+    };
+    let old = BTreeSet::from_iter(nodes.iter().filter(has_run).map(role));
     nodes.retain(|node| !old.contains(&role(node)));
     if !nodes.is_empty() && removed_role(protocol, deployment).is_none() {
         _ = found(protocol, deployment, &nodes);
@@ -80,7 +82,8 @@ pub(super) fn removed_role(protocol: &dyn Protocol, deployment: &Deployment) -> 
     std::fs::read_dir(&deployment.data_dir).ok()?.flatten().find_map(|entry| {
         let owner = owner(&mut Unlocked(entry.path())).ok()?;
         let role = owner.node.split('.').next()?;
-        let is_ours = (&*owner.deployment, &*owner.protocol) == (&*deployment.name, protocol.name);
+        let is_ours = owner.deployment == deployment.name
+            && [true, false].map(|is_part| owner_protocol(protocol.name, is_part)).contains(&owner.protocol);
         (is_ours && list.size(role).is_some() && !protocol.roles.contains(&role)).then(|| role.to_string())
     })
 }
@@ -94,6 +97,10 @@ pub(super) fn check_founded(
     deployment: &Deployment,
     node: NodeIndex,
 ) -> Result<(), StoreError> {
+    // The replica as a whole has been checked.
+    if deployment.group.is_some() {
+        return Ok(());
+    }
     let (all, failed) =
         (founders(protocol, deployment), |error| StoreError::Data(deployment.data_dir.clone(), error));
     let line = |node: NodeIndex, tag: &str| format!("{}.{tag}", deployment.node_name(node));

@@ -26,7 +26,8 @@ pub(super) const AGREED: &str = "agreed";
 
 /// A role's size, in the format of the node list.
 fn size(role: &RoleDeployment) -> String {
-    format!("{} instances with {} partitions each", role.instances, role.partitions)
+    let replicas = if role.replicas > 1 { " and with replicas" } else { "" };
+    format!("{} instances with {} partitions each{replicas}", role.instances, role.partitions)
 }
 
 /// The line that records a role's size.

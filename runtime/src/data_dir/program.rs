@@ -8,7 +8,7 @@ use anabranch_core::node::Protocol;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(super) const PROGRAM: &str = "program";
+pub(crate) const PROGRAM: &str = "program";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -40,7 +40,7 @@ impl Samples {
         Ok(Samples::parse(read_note(disk, ROUTING)?.as_deref()))
     }
 
-    pub(super) fn parse(text: Option<&str>) -> Samples {
+    pub fn parse(text: Option<&str>) -> Samples {
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
@@ -65,7 +65,7 @@ impl Samples {
 }
 
 /// Fails if this program routes the stored data of a recovered node elsewhere.
-pub(super) fn check_routing(
+pub(crate) fn check_routing(
     protocol: &dyn Protocol,
     position: NodePosition,
     partitions: u32,

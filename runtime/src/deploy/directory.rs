@@ -4,10 +4,12 @@
 //! After a restart it can then find peers that have moved, and reject those that have left. The file identifies nodes
 //! by name, because their numbers change when the deployment grows.
 
-use super::{Deployment, Durability};
+use super::{Deployment, Durability, NodeRef};
 use crate::wal::{summed, unsummed, write_atomically};
 use anabranch_core::link::directory::Directory;
-use anabranch_core::node::{NodeIndex, NodePosition};
+use anabranch_core::node::NodeIndex;
+use anabranch_core::replica::{Slots, letter};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
@@ -32,7 +34,7 @@ impl Deployment {
         let known = self.directory().ok();
         let absent =
             |node: NodeIndex| known.as_ref().map_or(self.is_spare(node), |known| known.is_absent(node.0));
-        (0..self.layout().nodes()).map(NodeIndex).filter(|&node| !absent(node)).collect()
+        self.nodes().into_iter().filter(|&node| !absent(node)).collect()
     }
 
     /// This machine's view of the membership [directory](anabranch_core::link::directory). Fails if `data_dir`
@@ -49,7 +51,10 @@ impl Deployment {
         };
         for file in files {
             let path = file?.path();
-            if path.extension() != Some(OsStr::new("directory")) {
+            let is_ours = |group: &String| {
+                path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(group.as_bytes()))
+            };
+            if path.extension() != Some(OsStr::new("directory")) || !self.group.as_ref().is_none_or(is_ours) {
                 continue;
             }
             match self.read_directory(&path) {
@@ -62,11 +67,24 @@ impl Deployment {
         Ok(known)
     }
 
-    /// Updates the addresses of the nodes that have moved according to `directory`.
+    /// Updates the addresses of the nodes that have moved according to `directory`, and the member slots of replicas.
+    /// A replica keeps the address that it has in this deployment.
     pub fn follow(&mut self, directory: &Directory) {
-        if let Some(mut addresses) = self.addresses() {
-            move_to(directory, &mut addresses);
-            self.set_addresses(&addresses);
+        let mut located = if directory.is_empty() { return } else { self.located() };
+        let nodes = BTreeSet::from_iter(located.keys().map(|node| (node.logical(), node.slot().is_some())));
+        for (node, entry) in directory.iter().map(|(node, entry)| (NodeIndex(node), entry)) {
+            match (node.slot(), entry.address) {
+                _ if !nodes.contains(&(node.logical(), node.slot().is_some())) => {}
+                (None, Some(address)) => _ = located.insert(node, address),
+                (Some(_), Some(address)) => _ = located.entry(node).or_insert(address),
+                (Some(_), None) if !directory.replicas(node, Slots::default()).is_empty() => {
+                    _ = located.remove(&node)
+                }
+                (_, None) => {}
+            }
+        }
+        if !located.is_empty() {
+            self.set_located(&located);
         }
     }
 
@@ -74,7 +92,7 @@ impl Deployment {
     /// may be running.
     pub fn undo_moves(&self) -> io::Result<()> {
         let mut directory = self.directory()?;
-        for (node, address) in (0..).zip(self.addresses().unwrap_or_default()) {
+        for (NodeIndex(node), address) in self.located() {
             if directory.address(node).is_some_and(|old| old.ip().is_loopback())
                 && let Some(file) = self
                     .layout()
@@ -96,19 +114,17 @@ impl Deployment {
         }
         let numbered = text.lines().filter_map(|line| {
             let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
-            let position = self.find_node(name)?;
-            Some(format!("{} {rest}\n", self.layout().index(position).0))
+            Some(format!("{} {rest}\n", self.find(name)?.0))
         });
         numbered.collect::<String>().parse().map_err(io::Error::other)
     }
 
     /// The file in which a node stores its view of the membership, unless durability is off.
-    pub(crate) fn directory_file(
-        &self,
-        position: NodePosition,
-        names: Arc<[String]>,
-    ) -> Option<DirectoryFile> {
-        let path = self.data_dir.join(format!("{}.directory", self.node_name(position)));
+    pub(crate) fn directory_file(&self, node: impl NodeRef, names: Arc<[String]>) -> Option<DirectoryFile> {
+        let name = self.node_name(node);
+        // A replica's standby has the file without this suffix.
+        let suffix = if self.find_node(&name).is_some() { "" } else { ".primary" };
+        let path = self.data_dir.join(format!("{name}{suffix}.directory"));
         (self.durability != Durability::Off).then_some(DirectoryFile { path, names })
     }
 
@@ -135,8 +151,9 @@ impl DirectoryFile {
         let mut text = String::new();
         for line in directory.changes().to_string().lines() {
             let (number, rest) = line.split_once(' ').expect("an entry has several words");
-            let number: usize = number.parse().expect("an entry begins with a number");
-            text += &format!("{} {rest}\n", self.names[number]);
+            let node = NodeIndex(number.parse().expect("an entry begins with a number"));
+            let letter = String::from_iter(node.slot().map(letter));
+            text += &format!("{}{letter} {rest}\n", self.names[node.logical().0 as usize]);
         }
         write_atomically(&self.path, &summed(&text))
     }

@@ -1,6 +1,8 @@
 //! Reads, queries, edits and writes a deployment file as a TOML document. `file` checks its settings.
 
+use super::RoleDeployment;
 use super::error::{DeployError, DeployErrorKind, DeployErrors, line_and_column};
+use super::file::{VACANT, role_addresses};
 use super::param::exceeds_toml_integer;
 use anabranch_core::saved;
 use std::path::{Path, PathBuf};
@@ -75,10 +77,17 @@ impl DeploymentFile {
             .unwrap_or_default()
     }
 
-    /// A role's `addresses`, as written.
+    /// A role's `addresses`, as written, in the order of [`Deployment::nodes`](super::Deployment::nodes).
     pub fn addresses(&self, role: &str) -> Vec<&str> {
-        let list = self.get(&["roles", role, "addresses"]).and_then(Item::as_array);
-        list.into_iter().flatten().filter_map(Value::as_str).collect()
+        self.get(&["roles", role]).into_iter().flat_map(role_addresses).map(|(_, text)| text).collect()
+    }
+
+    /// A role's `addresses`, as written: for each node, the address in each member slot. A node without replicas has
+    /// one.
+    pub fn groups(&self, role: &str) -> Vec<Vec<Option<&str>>> {
+        let list = self.get(&["roles", role, "addresses"]).and_then(Item::as_array).into_iter().flatten();
+        let slots = list.map(|node| node.as_array().map_or(vec![node], |slots| slots.iter().collect()));
+        slots.map(|slots| slots.iter().map(|at| at.as_str().filter(|at| *at != VACANT)).collect()).collect()
     }
 
     /// The value or table at `keys`.
@@ -152,6 +161,28 @@ impl DeploymentFile {
     pub fn set_addresses(&mut self, role: &str, addresses: impl IntoIterator<Item = impl ToString>) {
         let list: toml_edit::Array = addresses.into_iter().map(|address| address.to_string()).collect();
         self.set(&["roles", role, "addresses"], list);
+    }
+
+    /// Sets the `addresses` of a role that may have replicas. They are in the order of
+    /// [`Deployment::nodes`](super::Deployment::nodes).
+    pub fn set_role_addresses(
+        &mut self,
+        role: &RoleDeployment,
+        addresses: impl IntoIterator<Item = impl ToString>,
+    ) {
+        if role.replicas <= 1 {
+            return self.set_addresses(&role.name, addresses);
+        }
+        let (mut rest, mut list) =
+            (addresses.into_iter().map(|address| address.to_string()), toml_edit::Array::new());
+        for slots in role.groups() {
+            let address = |slot| slots.contains(slot).then(|| rest.next()).flatten().unwrap_or(VACANT.into());
+            let group = Value::from_iter((0..=slots.iter().last().unwrap_or(0)).map(address));
+            list.push_formatted(group.decorated("\n    ", ""));
+        }
+        list.set_trailing_comma(true);
+        list.set_trailing("\n");
+        self.set(&["roles", &role.name, "addresses"], list);
     }
 
     /// Removes the value or table at `keys`. Returns whether there was one.

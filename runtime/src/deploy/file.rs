@@ -24,6 +24,7 @@
 //!
 //! [roles.ender]                        # optional: a part of `coordinator`, with the same instances
 //! weight = 40                          # with `workers`: a node's relative CPU time, for placement; default 1
+//! replicas = 3                         # each node fails over among 3 or 5 replicas; a part defaults to its role's
 //! partitions = 5                       # per instance, if the role is partitioned; default 1
 //!
 //! [params]
@@ -46,6 +47,7 @@
 //! ```
 
 mod installation;
+mod replicas;
 mod resources;
 
 pub use installation::{GatewaySettings, Installation, Publish};
@@ -56,13 +58,13 @@ use super::param::{self, kind};
 use super::{
     Deployment, DeploymentFile, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions, Workers,
 };
-use anabranch_core::node::{NodeIndex, Protocol};
+use anabranch_core::node::Protocol;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
-use toml_edit::{Item, Key, TableLike, Value};
+use toml_edit::{Item, Key, TableLike};
 
 impl DeploymentFile {
     /// The deployment of `protocol` that the file describes, after all checks that need no running node.
@@ -97,6 +99,9 @@ struct Parser<'t> {
     /// The well-formed `addresses` of all roles, by their text.
     resolved: BTreeMap<String, SocketAddr>,
 }
+
+/// In the addresses of a node's replicas: an empty member slot.
+pub(super) const VACANT: &str = "-";
 
 /// The maximum number of instances of a role, and of partitions of an instance.
 const MAX_COUNT: u64 = 10_000;
@@ -183,7 +188,7 @@ impl Parser<'_> {
         let limits = self.limits(top);
         let syncs = self.syncs(top);
         let workers = self.workers(top);
-        let nodes = roles.iter().map(|r| r.instances * r.partitions).sum();
+        let nodes = roles.iter().map(|role| role.size() as u32).sum();
         let monitor = self.monitor(top, if workers.is_some() { 1 } else { nodes });
         let compatible = self.compatible(top);
         let traces = self.traces(top, base);
@@ -206,10 +211,9 @@ impl Parser<'_> {
             tls: tls.map(|dir| base.join(dir)),
             secret,
             insecure,
+            group: None,
         };
-        if !top.contains_key("workers") {
-            self.duplicates(top, &deployment);
-        }
+        self.duplicates(top, &deployment);
         if self.errors.is_empty() {
             for message in deployment.check(protocol) {
                 let mention = |name: &str| message.find(&format!("`{name}`"));
@@ -255,15 +259,7 @@ impl Parser<'_> {
             }
         }
         let infos = protocol.role_infos;
-        let empty = |&name: &&str| RoleDeployment {
-            name: name.into(),
-            instances: 1,
-            partitions: 1,
-            addresses: Vec::new(),
-            durability: None,
-            spare: 0,
-        };
-        let mut roles: Vec<RoleDeployment> = names.iter().map(empty).collect();
+        let mut roles = Vec::from_iter(names.iter().map(|name| RoleDeployment::new(name, 1)));
         // A part has the instances of the role that it was split from, so parse those roles first.
         let mut order: Vec<usize> = (0..names.len()).collect();
         order.sort_by_key(|&i| infos[i].whole.is_some());
@@ -274,6 +270,7 @@ impl Parser<'_> {
             if let Some(whole) = info.whole {
                 role.instances = roles[usize::from(whole)].instances;
                 role.spare = roles[usize::from(whole)].spare;
+                role.replicas = roles[usize::from(whole)].replicas;
             }
             match given.and_then(|table| table.get_key_value(name)) {
                 Some((key, found)) => {
@@ -361,7 +358,16 @@ impl Parser<'_> {
         self.known(
             table,
             "a role",
-            &["instances", "partitions", "addresses", "durability", "spare", "weight", "resources"],
+            &[
+                "instances",
+                "partitions",
+                "replicas",
+                "addresses",
+                "durability",
+                "spare",
+                "weight",
+                "resources",
+            ],
         );
         let all = [("group-commit", Durability::GroupCommit), ("speculative", Durability::Speculative)];
         role.durability = self.durability(table, &all);
@@ -376,6 +382,9 @@ impl Parser<'_> {
         }
         self.partitions(table, role, partitioned);
         self.spare(table, role, whole);
+        if let Some(replicas) = table.get("replicas").and_then(|found| self.integer(found)) {
+            role.replicas = replicas.try_into().unwrap_or(u32::MAX);
+        }
         let Some(found) = table.get("addresses") else { return };
         let Some(items) = array_items(found) else {
             self.error(
@@ -385,6 +394,9 @@ impl Parser<'_> {
             );
             return;
         };
+        if role.replicas > 1 {
+            return self.groups(found, &items, role);
+        }
         if items.len() != role.instances as usize * role.partitions as usize {
             let (n, of, name) = (items.len(), role.instances, &role.name);
             let (message, per) = match role.partitions {
@@ -397,16 +409,17 @@ impl Parser<'_> {
             let help = Some(format!("give one address per {per}, or none for free loopback ports"));
             self.error(found.span(), message, help);
         }
-        for item in &items {
-            let Some(text) = self.string(item) else { continue };
-            match self.resolved.get(text) {
-                Some(address) => role.addresses.push(*address),
-                None => {
-                    let help = Some("write it as \"127.0.0.1:7001\"".into());
-                    self.error(item.span(), format!("{text:?} is not an address with a port"), help);
-                }
-            }
+        role.addresses = items.iter().filter_map(|item| self.address(item)).collect();
+    }
+
+    fn address(&mut self, item: &Item) -> Option<SocketAddr> {
+        let text = self.string(item)?;
+        let address = self.resolved.get(text).copied();
+        if address.is_none() {
+            let help = Some("write it as \"127.0.0.1:7001\"".into());
+            self.error(item.span(), format!("{text:?} is not an address with a port"), help);
         }
+        address
     }
 
     /// Parses `workers`, and the `weight` of each role.
@@ -430,24 +443,29 @@ impl Parser<'_> {
         Some(Workers { per_host: positive("workers", top.get("workers")?, 1024)?, weights })
     }
 
+    /// With `workers`, only the replicas of one node need different addresses.
     fn duplicates(&mut self, top: Table<'_>, deployment: &Deployment) {
-        let mut seen: BTreeMap<SocketAddr, String> = BTreeMap::new();
-        let layout = deployment.layout();
-        for (number, role) in deployment.roles.iter().enumerate() {
-            let place = table_of(top, "roles").and_then(|t| t.get(role.name.as_str()));
-            let items = place.and_then(Item::as_table_like).and_then(|t| t.get("addresses"));
-            let items = items.and_then(Item::as_array);
-            for (i, address) in role.addresses.iter().enumerate().filter(|(_, a)| a.port() != 0) {
-                let name = deployment.node_name(NodeIndex(layout.first(number as u16) + i as u32));
-                if let Some(other) = seen.insert(*address, name.clone()) {
-                    let span = items.and_then(|a| a.get(i)).and_then(Value::span);
-                    let help = Some(
+        let (mut seen, mut nodes) = (BTreeMap::new(), deployment.nodes().into_iter());
+        for role in &deployment.roles {
+            let place = table_of(top, "roles").and_then(|roles| roles.get(role.name.as_str()));
+            let spans = place.into_iter().flat_map(role_addresses).map(|(span, _)| span);
+            let nodes = Vec::from_iter(nodes.by_ref().take(role.size()));
+            for ((&address, node), span) in role.addresses.iter().zip(nodes).zip(spans) {
+                let key = (address, top.contains_key("workers").then_some(node.logical()));
+                let Some(other) = seen.insert(key, node).filter(|_| address.port() != 0) else { continue };
+                let help = match other.logical() == node.logical() {
+                    true => "give each replica of a node another host",
+                    false => {
                         "give every node an address of its own, or set `workers` to let them share a thread"
-                            .into(),
-                    );
-                    let address = deployment.written_address(*address);
-                    self.error(span, format!("`{name}` has the same address as `{other}`: {address}"), help);
-                }
+                    }
+                };
+                let [name, other] = [node, other].map(|node| deployment.node_name(node));
+                let address = deployment.written_address(address);
+                self.error(
+                    span,
+                    format!("`{name}` has the same address as `{other}`: {address}"),
+                    Some(help.into()),
+                );
             }
         }
     }
@@ -680,9 +698,15 @@ fn array_items(found: &Item) -> Option<Vec<Item>> {
 
 /// All addresses in the file, as text with their spans.
 fn addresses(top: Table<'_>) -> impl Iterator<Item = (Span, &str)> {
-    let roles = table_of(top, "roles").into_iter().flat_map(entries);
-    let listed = roles.filter_map(|(_, role)| role.as_table_like()?.get("addresses")?.as_array());
-    listed.flatten().filter_map(|item| Some((item.span(), item.as_str()?)))
+    table_of(top, "roles").into_iter().flat_map(entries).flat_map(|(_, role)| role_addresses(role))
+}
+
+/// The addresses of a role's nodes or replicas.
+pub(super) fn role_addresses(role: &Item) -> impl Iterator<Item = (Span, &str)> {
+    let listed =
+        role.as_table_like().and_then(|role| role.get("addresses")?.as_array()).into_iter().flatten();
+    let items = listed.flat_map(|item| item.as_array().into_iter().flatten().chain([item]));
+    items.filter_map(|item| Some((item.span(), item.as_str().filter(|text| *text != VACANT)?)))
 }
 
 fn resolve(text: &str) -> Option<SocketAddr> {

@@ -55,18 +55,17 @@ fn per_host(deployment: &Deployment) -> usize {
     deployment.workers.as_ref().map_or(1, |workers| workers.per_host.max(1) as usize)
 }
 
-/// All nodes, by node number.
+/// All nodes, in the order of [`Deployment::nodes`].
 fn nodes(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<Node> {
-    let mut nodes = Vec::new();
-    for (role, size) in (0..).zip(&deployment.roles) {
-        let weight = deployment.workers.as_ref().map_or(1, |workers| workers.weight(&size.name).max(1));
-        for instance in 0..size.instances {
-            nodes.extend((0..size.partitions).map(|partition| Node {
-                position: NodePosition { role, instance, partition },
-                shard: if protocol.is_sharded { partition } else { 0 },
-                weight: weight.into(),
-            }));
+    let layout = deployment.layout();
+    let node = |position: NodePosition| {
+        let role = &deployment.roles[usize::from(position.role)].name;
+        let weight = deployment.workers.as_ref().map_or(1, |workers| workers.weight(role).max(1));
+        Node {
+            position,
+            shard: if protocol.is_sharded { position.partition } else { 0 },
+            weight: weight.into(),
         }
-    }
-    nodes
+    };
+    deployment.nodes().into_iter().filter_map(|node| layout.position(node.logical())).map(node).collect()
 }

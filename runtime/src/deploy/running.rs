@@ -17,7 +17,7 @@ use toml_edit::{Array, DocumentMut, Item, Table};
 pub struct Running {
     /// The supervisor's process id.
     pub supervisor_pid: u32,
-    /// Where nodes listen, by [`NodeIndex`](anabranch_core::node::NodeIndex).
+    /// Where nodes listen, in the order of [`Deployment::nodes`].
     pub addresses: Vec<SocketAddr>,
     /// The exit reason of each node that is not ready again, by node name.
     pub down: BTreeMap<String, String>,
@@ -86,7 +86,7 @@ impl DeploymentFile {
         let known = deployment.addresses().is_some_and(|all| all.iter().all(|a| a.port() != 0));
         if !known
             && let Some(running) = Running::read(self.path())
-            && running.addresses.len() == deployment.layout().nodes() as usize
+            && running.addresses.len() == deployment.nodes().len()
         {
             deployment.set_addresses(&running.addresses);
         }

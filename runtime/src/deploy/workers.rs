@@ -57,23 +57,18 @@ impl Deployment {
         self
     }
 
-    /// Each node's address in the deployment, or else any free loopback port.
+    /// Each node's address in the deployment, or else any free loopback port, in the order of [`Deployment::nodes`].
     pub(crate) fn given_addresses(&self) -> Vec<SocketAddr> {
         let any = std::iter::repeat(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let of_role = self.roles.iter().map(|role| {
-            role.addresses
-                .iter()
-                .copied()
-                .chain(any.clone())
-                .take((role.instances * role.partitions) as usize)
-        });
+        let of_role =
+            self.roles.iter().map(|role| role.addresses.iter().copied().chain(any.clone()).take(role.size()));
         of_role.flatten().collect()
     }
 
     /// All processes, in the order of their first nodes. They include the nodes of empty member slots.
     #[doc(hidden)]
     pub fn processes(&self, protocol: &dyn Protocol) -> Vec<NodeProcess> {
-        let (addresses, nodes) = (self.given_addresses(), (0..).map(NodeIndex));
+        let (addresses, nodes) = (self.given_addresses(), self.nodes().into_iter());
         if self.workers.is_none() {
             let alone = |(node, _)| NodeProcess { name: self.node_name(node), workers: vec![vec![node]] };
             return nodes.zip(addresses).map(alone).collect();
@@ -91,14 +86,16 @@ impl Deployment {
             false => Vec::new(),
         };
         let mut workers = vec![BTreeMap::<_, Vec<NodeIndex>>::new(); hosts.len()];
-        for ((node, address), host) in nodes.zip(&addresses).zip(host_of) {
-            let unnumbered = (address.port() == 0).then(|| places[node.0 as usize].worker);
+        for (at, ((node, address), host)) in nodes.zip(&addresses).zip(host_of).enumerate() {
+            // The replicas of a node never share a worker.
+            let unnumbered = (address.port() == 0).then(|| (node.slot().unwrap_or(0), places[at].worker));
             workers[host].entry((address.port(), unnumbered)).or_default().push(node);
         }
         let process = |(address, workers): (SocketAddr, BTreeMap<_, _>)| {
             let written = self.written_address(address);
             let name = written.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
-            NodeProcess { name: name.to_owned(), workers: workers.into_values().collect() }
+            let sorted = |mut nodes: Vec<NodeIndex>| (nodes.sort_unstable(), nodes).1;
+            NodeProcess { name: name.to_owned(), workers: workers.into_values().map(sorted).collect() }
         };
         hosts.into_iter().zip(workers).map(process).collect()
     }

@@ -7,9 +7,11 @@
 use super::Driver;
 use crate::calls::Calling;
 use crate::data_dir::Store;
-use crate::metrics::{DiskStats, NodeStats, PeerStats, Usage};
+use crate::metrics::{NodeStats, PeerStats, Usage};
 use anabranch_core::data::Schema;
 use anabranch_core::host::PeerStatus;
+use anabranch_core::node::NodeIndex;
+use anabranch_core::replica::SLOTS;
 use anabranch_core::value::Value;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -58,11 +60,42 @@ impl Driver {
                 Ok(()) => response(0, b""),
                 Err(error) => response(2, error.to_string().as_bytes()),
             },
+            ["replica", slot, address] => self.set_replica(slot, address, now),
+            ["hand-over", to] if let Some(wal) = self.host.outside.replicated() => {
+                wal.hand_over(to.parse().ok());
+                response(0, b"")
+            }
+            ["join", replica, ..] => {
+                let directory = question.splitn(3, ' ').nth(2).and_then(|text| text.parse().ok());
+                match (replica.parse().map(NodeIndex), directory, self.host.outside.worker.on_join.get()) {
+                    (Ok(replica), Some(directory), Some(join)) => match join(replica, directory) {
+                        Ok(()) => response(0, b""),
+                        Err(why) => response(2, why.as_bytes()),
+                    },
+                    _ => response(2, b"this process cannot start further replicas"),
+                }
+            }
+            ["rows", ..] if self.primary.is_some() && self.incarnation == 0 => {
+                response(2, format!("{} is a standby: ask its primary", self.name).as_bytes())
+            }
             ["rows", name, skip, shape, how] => {
                 self.rows(name, skip.parse().unwrap_or(0), shape, how == "brief")
             }
             _ => response(2, b"unknown question"),
         }
+    }
+
+    fn set_replica(&mut self, slot: &str, address: &str, now: Duration) -> Vec<u8> {
+        let (world, address) = (&self.host.outside, (address != "-").then(|| address.parse()).transpose());
+        let (Some((local, None)), Ok(slot @ ..SLOTS), Ok(address)) = (&world.replica, slot.parse(), address)
+        else {
+            return response(2, b"unknown question");
+        };
+        if !local.replica.status().is_primary {
+            return response(2, format!("{} is not the primary", self.name).as_bytes());
+        }
+        local.change(slot, address, &world.located, &world.names, self.clock_ms(now));
+        response(0, local.known().directory.to_string().as_bytes())
     }
 
     fn set_member_slot(&mut self, node: &str, address: &str) -> Vec<u8> {
@@ -90,14 +123,14 @@ impl Driver {
     pub(super) fn stats(&self, now: Duration, usage: Usage) -> NodeStats {
         let Usage { cpu_us: (cpu_user_us, cpu_system_us), thread_cpu_us, rss_bytes } = usage;
         let network = &self.host.outside.worker.network;
-        let worker = network.trunks.is_some().then_some(network.address);
+        let worker = self.has_workers.then_some(network.address);
         let mut counters = self.host.counted();
         let seen: Vec<PeerStatus<'_>> = self.peers.iter().map(|&node| self.host.peer(node, now)).collect();
         let store = self.host.outside.store.as_ref();
         if let Some(store) = store {
             (counters.log_writes, counters.syncs) = store.writes_and_syncs();
         }
-        NodeStats {
+        let mut stats = NodeStats {
             node: self.name.clone(),
             version: self.version.clone(),
             incarnation: self.incarnation,
@@ -116,11 +149,7 @@ impl Driver {
             absent: seen.iter().filter(|seen| seen.absent).map(|seen| seen.name.to_string()).collect(),
             arbiter: self.host.fencing_coordinator().map(str::to_string),
             lag_ms: self.host.lag(now).as_millis() as u64,
-            disk: store.map(|store| DiskStats {
-                waiting_bytes: store.waiting_bytes() as u64,
-                busy_ms: store.busy_for().as_millis() as u64,
-                in_log: store.contested(),
-            }),
+            disk: store.map(Store::disk_stats),
             pressed: self.host.has_backpressure(),
             full: self.host.is_full(),
             crowded: self.host.is_crowded(),
@@ -136,8 +165,11 @@ impl Driver {
                 .chain(self.host.outside.calling.as_ref().and_then(Calling::warning))
                 .chain(self.host.outside.store.as_ref().and_then(Store::warning))
                 .collect(),
+            replica: None,
             counters,
-        }
+        };
+        self.describe_replica(&mut stats);
+        stats
     }
 
     /// Names the members that the node has halted for, or waits for at the restart barrier.

@@ -4,7 +4,7 @@ use super::nodes::{Nodes, Notice, Report};
 use super::spec::Spec;
 use crate::deploy::{Deployment, NodeProcess};
 use crate::driver::Exit;
-use crate::monitor::Board;
+use crate::monitor::Boards;
 use crate::start::{self, Site, StartError};
 use crate::worker::Worker;
 use crate::{logging, monitor};
@@ -45,14 +45,17 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
     let protocol =
         find(&spec.protocol).ok_or_else(|| format!("this program has no protocol `{}`", spec.protocol))?;
     let deployment = spec.deployment(protocol.as_ref()).ok_or("the supervisor runs a different version")?;
-    let (process, given) = (&spec.process, deployment.given_addresses());
+    let (process, given) = (
+        &spec.process,
+        BTreeMap::from_iter(deployment.nodes().into_iter().zip(deployment.given_addresses())),
+    );
     let timeout = Duration::from_secs(if spec.has_run { 5 } else { 0 });
     // Set the name that `top` shows, where the system allows it.
     let _ = std::fs::write("/proc/self/comm", &process.name);
     let boards = start_monitor(&deployment, process, spec.monitor)?;
     let (mut listeners, mut bound) = (Vec::new(), BTreeMap::new());
     for nodes in &process.workers {
-        let address = given[nodes[0].0 as usize];
+        let address = given[&nodes[0]];
         let listener = bind_with_retries(&deployment, &process.name, address, timeout)?;
         let at = start::bound(&listener, address)?.to_string();
         bound.extend(nodes.iter().map(|node| (*node, at.clone())));
@@ -65,7 +68,7 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Bo
     let peers: Vec<SocketAddr> = peers.split(' ').map(str::parse).collect::<Result<_, _>>()?;
     let (site, (notify, notices)) = (Site::new(protocol, deployment, &peers, process, false)?, channel());
     let workers = start_workers(&site, process, listeners)?;
-    let mut nodes = Nodes::new(site, workers, &boards, notify.clone(), spec.incarnation, spec.has_run);
+    let mut nodes = Nodes::new(site, workers, boards, notify.clone(), spec.incarnation, spec.has_run);
     // The supervisor reports why a node is down.
     nodes.gives_up = true;
     // The end of standard input stops the nodes.
@@ -91,7 +94,7 @@ fn start_monitor(
     deployment: &Deployment,
     process: &NodeProcess,
     address: Option<SocketAddr>,
-) -> io::Result<Vec<Arc<Board>>> {
+) -> io::Result<Boards> {
     if deployment.workers.is_none() {
         logging::name(&process.name);
     }
@@ -127,15 +130,16 @@ pub fn run_node(
     let deployment = Deployment { secret: deployment.create_secret()?, ..deployment.clone() };
     let (addresses, is_shared) = (deployment.addresses().unwrap_or_default(), deployment.workers.is_some());
     let boards = start_monitor(&deployment, process, deployment.monitor_address(process.workers[0][0]))?;
-    let bind = |nodes: &Vec<NodeIndex>| match (listen, addresses[nodes[0].0 as usize]) {
+    let located = deployment.located();
+    let bind = |nodes: &Vec<NodeIndex>| match (listen, located[&nodes[0]]) {
         (Some(at), own) if is_shared => start::bind(&process.name, SocketAddr::new(at.ip(), own.port())),
         (Some(at), _) => start::bind(&process.name, at),
         (None, own) => start::listen(&deployment, &process.name, own),
     };
     let listeners = process.workers.iter().map(bind).collect::<Result<_, _>>()?;
     let site = Site::new(protocol, deployment, &addresses, process, false)?;
-    let (workers, names) = (start_workers(&site, process, listeners)?, site.names.clone());
-    let name = |node: NodeIndex| is_shared.then(|| tracing::field::display(&names[node.0 as usize]));
+    let (workers, deployment) = (start_workers(&site, process, listeners)?, site.deployment.clone());
+    let name = |node: NodeIndex| is_shared.then(|| tracing::field::display(deployment.node_name(node)));
     let report = |report: Report<'_>| match report {
         Report::Runs | Report::Reset => {}
         Report::Ready(node) => tracing::info!(node = name(node), "ready"),
@@ -143,7 +147,7 @@ pub fn run_node(
             tracing::error!(node = name(node), "is down, and starts again in {} s: {why}", after.as_secs());
         }
     };
-    Nodes::new(site, workers, &boards, notify, clock_incarnation(), false).run(&notices, &report)
+    Nodes::new(site, workers, boards, notify, clock_incarnation(), false).run(&notices, &report)
 }
 
 fn stop_on_signals(notify: Sender<Notice>) -> io::Result<()> {

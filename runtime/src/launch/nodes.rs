@@ -4,15 +4,19 @@
 //! of its own, by the [policy](super::supervisor) for processes. Each incarnation is started by the code that starts a
 //! node after a crash, so only the worker and the monitor outlive it.
 
+mod joins;
+
 use super::supervisor::{Order, Supervisor};
 use crate::data_dir::StoreError;
 use crate::deploy::Durability;
 use crate::driver::{Driver, Exit, Remote};
-use crate::monitor::Board;
+use crate::monitor::{Board, Boards};
 use crate::start::{Site, StartError};
 use crate::wal::journal;
 use crate::worker::{self, Station, Worker};
+use anabranch_core::link::directory::Directory;
 use anabranch_core::node::{NodeIndex, fate_of};
+use anabranch_core::replica::PARTS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
@@ -31,6 +35,8 @@ const UNFOUNDED: Duration = Duration::from_secs(3);
 pub(super) enum Notice {
     Started(NodeIndex, Box<Result<Driver, StartError>>),
     Exited(NodeIndex, Exit),
+    /// A replica is to start with empty state, in the group that has this directory.
+    Join(NodeIndex, Directory),
     /// The process has been slowed.
     Slowed,
     Stop,
@@ -76,6 +82,9 @@ pub(super) struct Nodes {
     workers: Vec<Worker>,
     slots: BTreeMap<NodeIndex, Slot>,
     supervisor: Supervisor,
+    boards: Boards,
+    /// The replicas that join once their parts have stopped.
+    joins: BTreeMap<NodeIndex, Directory>,
     notices: Sender<Notice>,
     began: Instant,
     highest: u64,
@@ -87,51 +96,68 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// `boards` are in the order of the nodes. `incarnation` and `has_run` apply to each node.
+    /// `incarnation` and `has_run` apply to each node.
     pub fn new(
         site: Site,
         workers: Vec<Worker>,
-        boards: &[Arc<Board>],
+        boards: Boards,
         notices: Sender<Notice>,
         incarnation: u64,
         has_run: bool,
     ) -> Nodes {
-        let stations = workers.iter().map(|worker| &worker.station);
-        let stations =
-            BTreeMap::from_iter(stations.flat_map(|at| at.nodes.iter().map(move |node| (*node, at))));
-        let (layout, began) = (site.deployment.layout(), Instant::now());
-        let local_members = |node: &NodeIndex| {
-            let members = fate_of(site.protocol.role_infos, &layout, *node).into_iter();
-            Vec::from_iter(members.filter(|member| stations.contains_key(member)))
+        let stations = Vec::from_iter(workers.iter().map(|worker| worker.station.clone()));
+        let mut nodes = Nodes {
+            site: Arc::new(site),
+            workers,
+            slots: BTreeMap::new(),
+            supervisor: Supervisor::new([]),
+            boards,
+            joins: BTreeMap::new(),
+            notices,
+            began: Instant::now(),
+            highest: incarnation,
+            gives_up: false,
+            stopping_since: None,
+            failure: None,
         };
-        let supervisor = Supervisor::new(BTreeSet::from_iter(stations.keys().map(local_members)));
-        let slot = |((node, station), board): ((NodeIndex, &Arc<Station>), &Arc<Board>)| {
+        nodes.add(
+            stations.iter().flat_map(|at| at.indices().into_iter().map(move |node| (node, at))).collect(),
+            has_run,
+        );
+        nodes.accept_joins();
+        nodes
+    }
+
+    /// Supervises further nodes, which are due at once.
+    fn add(&mut self, nodes: BTreeMap<NodeIndex, &Arc<Station>>, has_run: bool) {
+        let layout = self.site.deployment.layout();
+        // The parts of a replica stop together, which unlocks their data directories for `replace`.
+        let local_members = |&node: &NodeIndex| match node.part_role() {
+            Some(_) => PARTS.map(|role| node.part(role)).to_vec(),
+            None => Vec::from_iter(
+                fate_of(self.site.protocol.role_infos, &layout, node)
+                    .into_iter()
+                    .filter(|member| nodes.contains_key(member)),
+            ),
+        };
+        self.supervisor.add(BTreeSet::from_iter(nodes.keys().map(local_members)));
+        for (node, station) in nodes {
             let slot = Slot {
                 station: station.clone(),
-                board: board.clone(),
+                board: if node.whole() == node {
+                    self.boards.of(self.site.name(node))
+                } else {
+                    Arc::default()
+                },
                 state: State::Down,
-                incarnation,
-                earliest: began,
+                incarnation: self.highest,
+                earliest: self.began,
                 has_run,
                 is_ready: false,
                 is_stopping: false,
                 warn_at: UNFOUNDED,
             };
-            (node, slot)
-        };
-        let (slots, site) = (stations.into_iter().zip(boards).map(slot).collect(), Arc::new(site));
-        let highest = incarnation;
-        Nodes {
-            site,
-            workers,
-            slots,
-            supervisor,
-            notices,
-            began,
-            highest,
-            gives_up: false,
-            stopping_since: None,
-            failure: None,
+            self.slots.insert(node, slot);
         }
     }
 
@@ -168,11 +194,14 @@ impl Nodes {
                     return Ok(self.failure.take().unwrap_or(Exit::Stopped));
                 }
             } else {
+                self.advance_joins(report);
                 self.start_due(report)?;
                 self.report_ready(report);
             }
             // Readiness is polled. It usually comes quickly, but never if most nodes are down.
-            let is_settled = self.stopping_since.is_none() && self.slots.values().all(|slot| slot.is_ready);
+            let is_settled = self.stopping_since.is_none()
+                && self.joins.is_empty()
+                && self.slots.values().all(|slot| slot.is_ready);
             let first = notices.recv_timeout(if is_settled { Duration::from_hours(1) } else { pause }).ok();
             pause = first
                 .as_ref()
@@ -182,6 +211,7 @@ impl Nodes {
                 match notice {
                     Notice::Started(node, started) => self.started(node, *started, report)?,
                     Notice::Exited(node, exit) => self.exited(node, exit, report),
+                    Notice::Join(replica, directory) => _ = self.joins.insert(replica, directory),
                     Notice::Slowed => self.remotes().for_each(Remote::wake),
                     Notice::Stop => {
                         self.stopping_since.get_or_insert_with(Instant::now);
@@ -218,10 +248,11 @@ impl Nodes {
             }
         }
         let starting = self.slots.values().filter(|slot| matches!(slot.state, State::Starting)).count();
-        let is_due = |slot: &Slot| matches!(slot.state, State::Due(at) if at.max(slot.earliest) <= now);
-        for (&node, slot) in
-            self.slots.iter_mut().filter(|(_, slot)| is_due(slot)).take(STARTS_AT_ONCE - starting)
-        {
+        let is_due = |(node, slot): &(&NodeIndex, &mut Slot)| {
+            matches!(slot.state, State::Due(at) if at.max(slot.earliest) <= now)
+                && !self.joins.contains_key(&node.whole())
+        };
+        for (&node, slot) in self.slots.iter_mut().filter(is_due).take(STARTS_AT_ONCE - starting) {
             if slot.incarnation > self.highest {
                 self.highest = slot.incarnation;
                 report(Report::Reset);
@@ -240,9 +271,16 @@ impl Nodes {
     }
 
     fn report_ready(&mut self, report: &dyn Fn(Report<'_>)) {
-        for (&node, slot) in self.slots.iter_mut().filter(|(_, slot)| !slot.is_ready) {
-            if matches!(&slot.state, State::Running(remote) if remote.ready() || slot.board.is_ready()) {
-                slot.is_ready = true;
+        let is_down = |(node, slot): (&NodeIndex, &Slot)| {
+            (!matches!(slot.state, State::Running(_))).then(|| node.whole())
+        };
+        let down = BTreeSet::from_iter(self.slots.iter().filter_map(is_down));
+        for (&node, slot) in
+            self.slots.iter_mut().filter(|(node, slot)| !slot.is_ready && !down.contains(node))
+        {
+            slot.is_ready =
+                matches!(&slot.state, State::Running(remote) if remote.ready() || slot.board.is_ready());
+            if slot.is_ready && node.whole() == node {
                 report(Report::Ready(node));
             }
         }
@@ -255,11 +293,14 @@ impl Nodes {
         report: &dyn Fn(Report<'_>),
     ) -> Result<(), StartError> {
         let (notices, waited, is_shared) = (self.notices.clone(), self.began.elapsed(), self.is_shared());
-        let (is_stopping, gives_up) = (self.stopping_since.is_some(), self.gives_up && !is_shared);
+        let (is_stopping, gives_up) =
+            (self.stopping_since.is_some(), self.gives_up && !is_shared && node.slot().is_none());
         let slot = self.slots.get_mut(&node).expect("a node of this process");
         match started {
             Ok(mut driver) => {
-                driver.with_board(slot.board.clone());
+                if node.whole() == node {
+                    driver.with_board(slot.board.clone());
+                }
                 slot.board.clear(None);
                 let remote = driver.run(move |exit| _ = notices.send(Notice::Exited(node, exit)));
                 if slot.is_stopping {
@@ -273,20 +314,24 @@ impl Nodes {
                 }
             }
             Err(_) if slot.is_stopping => self.stopped_with_group(node),
+            Err(error @ StartError::Store { error: StoreError::NotMember(_), .. }) => {
+                slot.state = State::Due(Instant::now() + Duration::from_secs(60));
+                self.retire(node, error.without_node());
+            }
             Err(error @ StartError::Store { error: StoreError::NotFounded { .. }, .. })
                 if !gives_up || waited < UNFOUNDED =>
             {
                 let pause = (waited / 4).clamp(Duration::from_millis(10), Duration::from_millis(500));
                 slot.state = State::Due(Instant::now() + pause);
                 let why = error.without_node();
-                if waited >= slot.warn_at {
+                if waited >= slot.warn_at && node.part_role().is_none_or(|role| role == PARTS[0]) {
                     slot.warn_at = waited + Duration::from_secs(60);
                     match is_shared {
-                        true => report(Report::Down(node, &why, Duration::from_secs(1))),
+                        true => report(Report::Down(node.whole(), &why, Duration::from_secs(1))),
                         false => tracing::warn!("waiting: {why}"),
                     }
                 }
-                if is_shared {
+                if is_shared || node.slot().is_some() {
                     self.publish_down(node, why);
                 }
             }
@@ -311,14 +356,20 @@ impl Nodes {
         match exit {
             _ if self.failure.is_some() => {}
             Exit::Store(_) | Exit::Io(_) if is_shared => {
-                tracing::error!(node = %self.site.names[node.0 as usize], "all nodes of this process exit: {exit}");
+                tracing::error!(node = %self.site.name(node), "all nodes of this process exit: {exit}");
                 self.fail(exit);
             }
             _ if slot.is_stopping => self.stopped_with_group(node),
+            // A part that was stopped for a join, or whose replica was removed, learns at its next start what to do.
+            _ if node.part_role().is_some()
+                && (exit.has_left() || self.joins.contains_key(&node.whole())) =>
+            {
+                slot.state = State::Due(Instant::now());
+            }
             Exit::Stopped => {}
             Exit::Outlived { .. } => {
                 slot.state = State::Due(Instant::now());
-                tracing::warn!(node = %self.site.names[node.0 as usize], "{exit}");
+                tracing::warn!(node = %self.site.name(node), "{exit}");
             }
             _ if !is_shared => self.fail(exit),
             _ => {
@@ -343,7 +394,8 @@ impl Nodes {
     fn down(&mut self, node: NodeIndex, why: String, is_evicted: bool, report: &dyn Fn(Report<'_>)) {
         self.slot(node).state = State::Down;
         let restart = self.supervisor.ended(node, is_evicted, self.began.elapsed());
-        report(Report::Down(node, &why, restart.map_or(Duration::ZERO, |restart| restart.after)));
+        self.slot(node.whole()).is_ready = false;
+        report(Report::Down(node.whole(), &why, restart.map_or(Duration::ZERO, |restart| restart.after)));
         self.publish_down(node, why);
     }
 
@@ -351,11 +403,18 @@ impl Nodes {
         let slot = self.slot(node);
         (slot.state, slot.is_stopping) = (State::Down, false);
         self.supervisor.ended(node, false, self.began.elapsed());
-        self.publish_down(node, "it shares fate with a node that is down".into());
+        if node.part_role().is_none() {
+            self.publish_down(node, "it shares fate with a node that is down".into());
+        }
     }
 
     /// Tells tools and probes why a node does not run.
     fn publish_down(&self, node: NodeIndex, why: String) {
+        if let Some(role) = node.part_role()
+            && let Ok(local) = self.site.local(&self.slots[&node].station, node.whole())
+        {
+            local.known().down[usize::from(role)] = Some(why.clone());
+        }
         self.slots[&node].board.clear(Some(why.clone()));
         self.slots[&node].station.report_down(node, why);
     }

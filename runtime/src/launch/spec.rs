@@ -11,9 +11,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Instances, partitions, addresses, durability and spare instances of a role.
-type Role = (u32, u32, Vec<SocketAddr>, Option<Durability>, u32);
-
 /// A deployment, and the nodes that the process runs.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Spec {
@@ -25,7 +22,7 @@ pub(super) struct Spec {
     /// Whether the supervisor has seen the nodes run.
     #[serde(default)]
     pub has_run: bool,
-    roles: Vec<Role>,
+    roles: Vec<RoleDeployment>,
     /// The host names behind addresses.
     #[serde(default)]
     hosts: Vec<(SocketAddr, String)>,
@@ -63,9 +60,6 @@ impl Spec {
             assert!(fits.is_ok(), "the param `{}` was checked", info.name);
             params.insert(info.name.to_string(), bytes);
         }
-        let role =
-            |r: &RoleDeployment| (r.instances, r.partitions, r.addresses.clone(), r.durability, r.spare);
-        let roles = deployment.roles.iter().map(role).collect();
         let limits = deployment.limits;
         Spec {
             name: deployment.name.clone(),
@@ -74,7 +68,7 @@ impl Spec {
             workers: deployment.workers.clone(),
             incarnation,
             has_run: false,
-            roles,
+            roles: deployment.roles.clone(),
             hosts: Names::of(deployment).export(),
             params,
             durability: deployment.durability,
@@ -103,10 +97,6 @@ impl Spec {
         if self.roles.len() != protocol.roles.len() {
             return None;
         }
-        let role = |(name, role): (&&str, &Role)| {
-            let (instances, partitions, addresses, durability, spare) = role.clone();
-            RoleDeployment { name: name.to_string(), instances, partitions, addresses, durability, spare }
-        };
         let mut params = BTreeMap::new();
         for info in &protocol.params {
             if let Some(bytes) = self.params.get(info.name) {
@@ -119,7 +109,7 @@ impl Spec {
             name: self.name.clone(),
             protocol: self.protocol.clone(),
             file: None,
-            roles: protocol.roles.iter().zip(&self.roles).map(role).collect(),
+            roles: self.roles.clone(),
             workers: self.workers.clone(),
             params,
             durability: self.durability,
@@ -140,6 +130,7 @@ impl Spec {
             tls: self.tls.clone(),
             secret: self.secret.clone(),
             insecure: self.insecure,
+            group: None,
         })
     }
 }

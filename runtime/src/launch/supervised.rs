@@ -51,7 +51,7 @@ impl Supervised {
         nodes: &[NodeIndex],
     ) -> Result<Supervised, StartError> {
         let mut cluster = Cluster::new(protocol, deployment, options, nodes)?;
-        if cluster.addresses.contains(&None) {
+        if cluster.addresses.values().any(Option::is_none) {
             let problem = cluster.deployment.lacks_addresses("nodes that are not started together");
             return Err(StartError::Invalid(Vec::from_iter(problem)));
         }

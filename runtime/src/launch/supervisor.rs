@@ -66,13 +66,20 @@ pub struct Restart {
 impl Supervisor {
     /// Each of `groups` is a set of nodes that share fate, or a single node. All are due to start immediately.
     pub fn new(groups: impl IntoIterator<Item = Vec<NodeIndex>>) -> Supervisor {
+        let mut supervisor = Supervisor { groups: Vec::new() };
+        supervisor.add(groups);
+        supervisor
+    }
+
+    /// Adds further groups.
+    pub fn add(&mut self, groups: impl IntoIterator<Item = Vec<NodeIndex>>) {
         let group = |nodes: Vec<NodeIndex>| Group {
             nodes: nodes.into_iter().map(|node| (node, Status::Exited)).collect(),
             state: State::Down { until: Duration::ZERO },
             failures: 0,
             given_up: false,
         };
-        Supervisor { groups: groups.into_iter().map(group).collect() }
+        self.groups.extend(groups.into_iter().map(group));
     }
 
     /// The actions that are due. Each is returned only once.

@@ -1,7 +1,7 @@
 //! A minimal HTTP server for probes and scrapers: each connection has one small request without a body, and one
 //! response.
 
-use super::{Board, LoopState};
+use super::{Board, Boards, LoopState};
 use crate::metrics::NotReady;
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of connections. A new one evicts the oldest, so that slow clients cannot lock out a probe.
 pub(crate) const CONNECTIONS: usize = 32;
 
-pub(super) async fn serve(address: SocketAddr, boards: Arc<[Arc<Board>]>) {
+pub(super) async fn serve(address: SocketAddr, boards: Boards) {
     let listener = listen(address).await;
     let mut in_flight: VecDeque<JoinHandle<_>> = VecDeque::new();
     loop {
@@ -35,7 +35,7 @@ pub(super) async fn serve(address: SocketAddr, boards: Arc<[Arc<Board>]>) {
             // The socket closes only when the task has finished.
             let _ = oldest.await;
         }
-        let boards = boards.clone();
+        let boards = boards.all();
         let task =
             tokio::spawn(async move { tokio::time::timeout(TIMEOUT, converse(socket, &boards)).await });
         in_flight.push_back(task);

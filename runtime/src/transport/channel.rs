@@ -42,7 +42,7 @@ impl Security {
     pub fn new(deployment: &Deployment, holder: Dialler) -> Result<Security, TlsError> {
         let tls = deployment.tls.as_ref().map(|dir| Credentials::open(deployment, dir, holder));
         let secret = deployment.needs_secret().then(|| deployment.secret.clone());
-        let introduces = deployment.workers.is_some() && !matches!(holder, Dialler::Node(_));
+        let introduces = deployment.is_multiplexed() && !matches!(holder, Dialler::Node(_));
         Ok(Security { tls: tls.transpose()?.map(Arc::new), secret, holder, introduces })
     }
 

@@ -74,7 +74,7 @@ impl Introduction {
             }
             _ => Err(io::Error::new(
                 ErrorKind::ConnectionAborted,
-                "no worker responded: its process is stopping, or its deployment file lacks `workers`",
+                "no worker responded: its process is stopping, or its deployment file lacks `workers` or `replicas`",
             )),
         }
     }

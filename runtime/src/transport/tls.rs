@@ -15,6 +15,7 @@ use super::channel::{ReadWrite, TlsError};
 use crate::deploy::{Deployment, certificate_name};
 use anabranch_core::host::{Sock, WrongPeer};
 use anabranch_core::link::hello::{Dialler, Refusal};
+use anabranch_core::node::NodeIndex;
 use any_node::AnyNode;
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
@@ -57,6 +58,8 @@ pub(super) struct Credentials {
     names: Vec<ServerName<'static>>,
     /// When the holder's certificate expires, since the Unix epoch and accurate to a day.
     ends: Duration,
+    /// If the holder is a part of a replica: that part. All its peers have the same certificate.
+    part: Option<Dialler>,
 }
 
 impl Credentials {
@@ -129,7 +132,9 @@ impl Credentials {
         dials.resumption = Resumption::disabled();
         // SNI would reveal node names to eavesdroppers.
         dials.enable_sni = false;
-        let own = Credentials { accepts: Arc::new(accepts), dials: Arc::new(dials), names, ends };
+        let part =
+            matches!(holder, Dialler::Node(node) if NodeIndex(node).part_role().is_some()).then_some(holder);
+        let own = Credentials { accepts: Arc::new(accepts), dials: Arc::new(dials), names, ends, part };
         // A node reports this warning continuously, in its statistics.
         if let (Some(warning), Dialler::Client(_) | Dialler::Tool) = (own.warning(), holder) {
             tracing::warn!("{}: {warning}", path.display());
@@ -160,7 +165,8 @@ fn place(holder: Dialler) -> usize {
     match holder {
         Dialler::Client(_) => 0,
         Dialler::Tool => 1,
-        Dialler::Node(node) => 2 + node as usize,
+        // The replicas of a node share its certificate.
+        Dialler::Node(node) => 2 + NodeIndex(node).logical().0 as usize,
     }
 }
 
@@ -304,9 +310,11 @@ impl Session {
     /// Checks that the peer's certificate names `who`, the identity that its `Hello` claims.
     pub fn permits(&self, who: Dialler) -> Result<(), Refusal> {
         let shown = self.tls.peer_certificates().and_then(<[_]>::first);
-        let named = shown.zip(self.own.names.get(place(who))).is_some_and(|(shown, name)| {
-            ParsedCertificate::try_from(shown).and_then(|shown| verify_server_name(&shown, name)).is_ok()
-        });
+        let named = shown.zip(self.own.names.get(place(self.own.part.unwrap_or(who)))).is_some_and(
+            |(shown, name)| {
+                ParsedCertificate::try_from(shown).and_then(|shown| verify_server_name(&shown, name)).is_ok()
+            },
+        );
         if named { Ok(()) } else { Err(Refusal::Right(who)) }
     }
 }

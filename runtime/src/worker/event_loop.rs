@@ -27,6 +27,7 @@ const LONG_TURN: Duration = Duration::from_micros(200);
 /// The longest sleep, after which trunks are checked for timeouts.
 const IDLE: Duration = Duration::from_secs(1);
 const NEVER: Duration = Duration::MAX;
+const STARTING: &str = "it is starting";
 
 enum Slot {
     /// With the reason.
@@ -79,8 +80,8 @@ impl EventLoop {
             poll,
             messages,
             journal: None,
-            slots: station.nodes.iter().map(|_| Slot::Down("it is starting".into())).collect(),
-            due: vec![NEVER; station.nodes.len()],
+            slots: (0..station.len()).map(|_| Slot::Down(STARTING.into())).collect(),
+            due: vec![NEVER; station.len()],
             station,
             clock: slow::Clock::start(),
             guests: Arc::default(),
@@ -179,6 +180,10 @@ impl EventLoop {
                     if let Slot::Down(known) = &mut self.slots[slot] {
                         *known = why;
                     }
+                }
+                Message::Slots(count) => {
+                    self.slots.resize_with(count, || Slot::Down(STARTING.into()));
+                    self.due.resize(count, NEVER);
                 }
                 Message::Shutdown => return false,
             }
@@ -295,9 +300,18 @@ impl EventLoop {
     /// The slot that takes a connection for `node`, or why there is none. If this worker does not have that node, any
     /// other explains to the caller what is wrong with its deployment file.
     fn slot_for(&self, node: Option<u32>) -> Result<usize, &str> {
-        let own = node.and_then(|node| self.station.nodes.binary_search(&NodeIndex(node)).ok());
-        let any = || self.slots.iter().position(|slot| !matches!(slot, Slot::Down(_)));
-        let slot = own.or_else(any).unwrap_or(0);
+        let (node, nodes) = (node.map(NodeIndex), self.station.nodes());
+        let runs = |slot: &usize| self.slots.get(*slot).is_some_and(|slot| !matches!(slot, Slot::Down(_)));
+        let mut others =
+            nodes.iter().filter(|(node, _)| node.part_role().is_none()).map(|(_, (slot, _))| *slot);
+        let slot = match node.and_then(|node| nodes.get(&node)) {
+            Some((slot, _)) if *slot < self.slots.len() => *slot,
+            // Replicas move, so the caller's file may have been right.
+            _ if node.is_some_and(|node| node.slot().is_some()) => {
+                return Err("no such replica is at this address");
+            }
+            _ => others.find(runs).unwrap_or(0),
+        };
         if let Slot::Down(why) = &self.slots[slot] { Err(why) } else { Ok(slot) }
     }
 
