@@ -245,6 +245,13 @@ impl LocalCluster {
         group.into_iter().flat_map(with_parts).try_for_each(|node| self.run(node))
     }
 
+    /// Makes nodes that start from now on run another version of the program, compatible with the current one.
+    #[doc(hidden)]
+    pub fn upgrade(&mut self, protocol: Arc<dyn Protocol>) {
+        Arc::make_mut(&mut self.site.deployment).compatible.push(self.site.protocol.fingerprint);
+        self.site.protocol = protocol;
+    }
+
     /// The nodes that share fate with `node`, including `node`.
     fn group(&self, node: NodeIndex) -> Vec<NodeIndex> {
         restarted_with(&*self.site.protocol, self.deployment(), node)

@@ -3,3 +3,5 @@
 mod counter;
 mod multi_paxos_scaled_tcp;
 mod multi_paxos_tcp;
+#[cfg(feature = "replicas")]
+mod replicas;
