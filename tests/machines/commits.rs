@@ -2,8 +2,9 @@
 
 use crate::{CLIENTS, Shared};
 use anabranch::client::{CallError, Client};
-use anabranch::control::Control;
+use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::replica::SLOTS;
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch_verifier::check::{Verdict, commit::atomic_commit};
@@ -28,7 +29,9 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
         let clients = (0..CLIENTS as u64).map(|number| commit(client.clone(), shared.clone(), number, seed));
         tokio::task::JoinSet::from_iter(clients).join_all().await.concat()
     });
-    let applied = applied(protocol, deployment);
+    // `place --running` may have rewritten the file since the clients connected.
+    let file = deployment.data_dir.with_file_name("d.toml");
+    let applied = applied(protocol, &Deployment::load(&file, protocol).expect("as written"));
     // The checker does not depend on times.
     let mut history = Recorder::new(1);
     let mut record = |name: &str, args: Value, outcome: Option<bool>| {
@@ -64,12 +67,14 @@ async fn commit(client: Client, shared: Arc<Shared>, number: u64, seed: u64) -> 
         tokio::time::sleep(Duration::from_millis(rng.below(20) as u64)).await;
         let payload =
             format!("{}-{number}-{}", if rng.percent(10) { "no" } else { "yes" }, transactions.len());
-        let outcome = match client.call("commit", &[Value::Bytes(payload.clone().into())]).await {
+        let response = client.call("commit", &[Value::Bytes(payload.clone().into())]).await;
+        let outcome = match response.inspect(|_| shared.answer(number as usize)) {
             Ok(reply) => Some(reply == Value::tuple([Value::Bool(true)])),
             Err(CallError::Unknown(_)) => None,
             Err(_) => Some(false),
         };
         shared.answered.fetch_add(u64::from(outcome == Some(true)), Relaxed);
+        shared.written.fetch_add(u64::from(outcome == Some(true)), Relaxed);
         transactions.push((payload, outcome));
     }
     transactions
@@ -84,8 +89,12 @@ fn applied(protocol: &dyn Protocol, deployment: &Deployment) -> BTreeMap<u32, BT
     // A participant acknowledges a commit only after it has written the event.
     for (role, table) in [("coordinator", "active"), ("participant", "prepared"), ("coordinator", "owed")] {
         for node in of_role(role) {
-            let mut control = Control::connect(protocol, deployment, node).expect("it is ready");
-            while !control.rows(table).expect("a table").is_empty() {
+            let is_empty = || -> Result<bool, QueryError> {
+                let mut control = Control::connect(protocol, deployment, node)?;
+                // A primary that has just handed over shows no rows.
+                Ok(control.rows(table)?.is_empty() && control.stats()?.replica.is_none_or(|it| it.is_primary))
+            };
+            while !is_empty().unwrap_or(false) {
                 assert!(
                     Instant::now() < deadline,
                     "`{table}` of {} never empties",
@@ -97,9 +106,11 @@ fn applied(protocol: &dyn Protocol, deployment: &Deployment) -> BTreeMap<u32, BT
     }
     let mut applied: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
     for node in of_role("participant") {
-        let file =
-            deployment.events_dir.as_ref().expect("it is set").join(deployment.node_name(node) + ".events");
-        let events = std::fs::read_to_string(file).expect("its events");
+        // Each replica has written the events of its times as the primary.
+        let names =
+            (0..SLOTS).map(|slot| node.replica(slot)).chain([node]).map(|it| deployment.node_name(it));
+        let file = |name: String| deployment.events_dir.as_ref().expect("it is set").join(name + ".events");
+        let events = Vec::from_iter(names.map(file).flat_map(std::fs::read_to_string)).join("\n");
         let payloads = events.lines().filter_map(|line| line.rsplit('"').nth(1)).map(String::from);
         applied.entry(layout.position(node).expect("a node").instance).or_default().extend(payloads);
     }

@@ -6,19 +6,23 @@
 //! cargo test --test machines -- --faults 201 --seed 7
 //! cargo test --test machines -- --faults 21 --protocol two_pc_scaled --partitions 5 --fault kill
 //! cargo test --test machines -- --faults 100 --protocol multi_paxos_sharded
+//! cargo test --test machines -- --faults 100 --protocol partitioned_store --grow    # or ledger_scaled, or two_pc
 //! ```
 //!
 //! The run fails if a history is wrong, if an acknowledged write is lost, if a node exits by itself, if the deployment
 //! does not serve after a fault, or if MultiPaxos does not serve during the fault of one machine.
-//! `--durability speculative` changes the durability of the deployments without shards.
+//! `--durability speculative` changes the durability of the deployments without shards or [`replicas`].
 
-use crate::{Shared, commits, kv, must, network, option, program, sh, writes, written};
+mod replicas;
+
+use crate::{Shared, commits, kv, must, network, option, program, sh, transfers, writes, written};
+use crate::{ledger::ledger_scaled, store::partitioned_store};
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, Protocol, fate_groups};
-use anabranch::deploy::{Deployment, NodeProcess};
+use anabranch::deploy::Deployment;
 use anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled;
 use anabranch_protocols::multi_paxos::multi_paxos_sharded::multi_paxos_sharded;
-use anabranch_protocols::two_pc::two_pc_scaled::two_pc_scaled;
+use anabranch_protocols::two_pc::{two_pc, two_pc_scaled::two_pc_scaled};
 use anabranch_verifier::random::Rng;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -34,15 +38,19 @@ const FAULTS: [&str; 5] = ["kill", "pause", "partition", "restart", "kill-all"];
 /// The durations of faults. The last one outlasts the timeout of a silent connection.
 const LENGTHS_MS: [u64; 6] = [0, 100, 300, 300, 1500, 6000];
 
+/// Runs clients until the run is over, checks what they were told, and returns a report.
+type Load = fn(&dyn Protocol, &Deployment, &Arc<Shared>, u64) -> String;
+
 struct Case {
     name: &'static str,
     protocol: &'static dyn Protocol,
     program: PathBuf,
     instances: &'static [u32],
-    /// Whether it is MultiPaxos, and not two-phase commit.
-    is_replicated: bool,
+    loads: &'static [Load],
     /// Whether each instance number has a host with two workers. Otherwise each node has a machine.
     has_workers: bool,
+    /// Whether each node has a replica on each of three hosts instead.
+    has_replicas: bool,
 }
 
 fn number(name: &str, default: u64) -> u64 {
@@ -54,43 +62,29 @@ pub fn test() {
         assert!(option("--faults").is_none(), "this machine cannot do it: {missing}");
         return eprintln!("SKIPPED: it takes root, `ip`, `nft` and `nsenter`: {missing}");
     }
-    let commit = |name, protocol, program| Case {
-        name,
-        protocol,
-        program,
-        instances: &[1, 3],
-        is_replicated: false,
-        has_workers: false,
+    let case = |name, protocol, program, instances, loads, hosts: (bool, bool)| {
+        let (has_workers, has_replicas) = hosts;
+        Case { name, protocol, program, instances, loads, has_workers, has_replicas }
     };
+    let (alone, workers, replicas) = ((false, false), (true, false), (true, true));
+    let own = || std::env::current_exe().expect("this program");
+    let (commit, store): (&[Load], &[Load]) = (&[commits::load], &[writes::load, kv::load]);
     let mut cases = vec![
-        commit("two_pc_scaled", two_pc_scaled::protocol(), program()),
-        commit("written", written::two_pc_scaled::protocol(), std::env::current_exe().expect("this program")),
-        Case {
-            name: "multi_paxos_scaled",
-            protocol: multi_paxos_scaled::protocol(),
-            program: program(),
-            instances: &[2, 3, 3],
-            is_replicated: true,
-            has_workers: false,
-        },
-        Case {
-            name: "multi_paxos_sharded",
-            protocol: multi_paxos_sharded::protocol(),
-            program: program(),
-            instances: &[3, 3, 3],
-            is_replicated: true,
-            has_workers: true,
-        },
+        case("two_pc_scaled", two_pc_scaled::protocol(), program(), &[1, 3], commit, alone),
+        case("written", written::two_pc_scaled::protocol(), own(), &[1, 3], commit, alone),
+        case("multi_paxos_scaled", multi_paxos_scaled::protocol(), program(), &[2, 3, 3], &[kv::load], alone),
+        case("multi_paxos_sharded", multi_paxos_sharded::protocol(), program(), &[3, 3, 3], store, workers),
+        case("ledger_scaled", ledger_scaled::protocol(), own(), &[1], &[transfers::load], replicas),
+        case("partitioned_store", partitioned_store::protocol(), own(), &[1], store, replicas),
+        case("two_pc", two_pc::protocol(), program(), &[1, 3], commit, replicas),
     ];
+    let names = Vec::from_iter(cases.iter().map(|case| case.name));
     cases.retain(|case| option("--protocol").is_none_or(|name| name == case.name));
-    assert!(
-        !cases.is_empty(),
-        "--protocol wants two_pc_scaled, written, multi_paxos_scaled or multi_paxos_sharded"
-    );
-    let faults = number("--faults", 6 * cases.len() as u64).div_ceil(cases.len() as u64);
+    assert!(!cases.is_empty(), "--protocol wants one of {names:?}");
     for (index, case) in cases.iter().enumerate() {
+        let (count, usual) = (cases.len() as u64, if case.has_replicas { 3 } else { 6 });
         let mut cluster = Cluster::new(case, index);
-        cluster.run(faults as usize, number("--seed", 1) + index as u64);
+        cluster.run(number("--faults", count * usual).div_ceil(count) as usize, index);
         let (dir, wrong) = (cluster.dir.clone(), cluster.shared.wrong.lock().unwrap().join("\n"));
         drop(cluster);
         assert!(wrong.is_empty(), "{}: {wrong}\nsee {}", case.name, dir.display());
@@ -168,6 +162,7 @@ struct Cluster<'a> {
     case: &'a Case,
     dir: PathBuf,
     bridge: String,
+    subnet: String,
     deployment: Deployment,
     machines: Vec<Machine>,
     shared: Arc<Shared>,
@@ -191,60 +186,69 @@ impl<'a> Cluster<'a> {
             case,
             dir,
             bridge,
+            subnet,
             deployment,
             machines: Vec::new(),
             shared: Shared::new(),
             incarnations: BTreeMap::new(),
             snapshots: 0,
         };
-        network::add_bridge(&cluster.bridge, &subnet);
-        for (i, process) in cluster.deployment.processes(case.protocol).into_iter().enumerate() {
-            let (nodes, NodeProcess { name, .. }) = (process.nodes(), process);
-            let (net, address) = (format!("{}-{i}", cluster.bridge), format!("{subnet}.{}", i + 1));
-            let mut command = Command::new("nsenter");
-            command.arg(format!("--net=/run/netns/{net}")).arg(&case.program).args([
-                "node",
-                &format!("{at}/{name}/d.toml"),
-                &name,
-            ]);
-            command.stderr(File::create(format!("{at}/{name}.log")).expect("a log file"));
-            let machine = cluster.machines.push_mut(Machine {
-                name,
-                nodes,
-                net,
-                address,
-                command,
-                process: None,
-                is_off: false,
-            });
-            network::add_machine(&machine.net, &cluster.bridge, &machine.address);
+        network::add_bridge(&cluster.bridge, &cluster.subnet);
+        for process in cluster.deployment.processes(case.protocol) {
+            cluster.add_machine(process.name.clone(), process.nodes());
         }
         // `init` asks the other nodes, and would wait for machines that do not exist yet.
-        for Machine { name, nodes, .. } in &cluster.machines {
-            let nodes = Vec::from_iter(nodes.iter().map(|&node| cluster.deployment.node_name(node)));
-            let certificates = Vec::from_iter(nodes.iter().map(|node| format!("tls/{node}.pem"))).join(" ");
-            must(&format!(
-                "cd {at}; mkdir {name}; cp --parents d.toml tls/authority.pem {certificates} {name}"
-            ));
-            must(&format!("{} init {at}/{name}/d.toml {}", case.program.display(), nodes.join(" ")));
+        for Machine { name, .. } in &cluster.machines {
+            must(&format!("{} init {at}/{name}/d.toml {name}", case.program.display()));
         }
         cluster
     }
 
-    fn run(&mut self, faults: usize, seed: u64) {
+    /// Creates a machine with the next address, and copies the deployment file to it.
+    fn add_machine(&mut self, name: String, nodes: Vec<NodeIndex>) {
+        let (i, at) = (self.machines.len(), self.dir.display().to_string());
+        let (net, address) = (format!("{}-{i}", self.bridge), format!("{}.{}", self.subnet, i + 1));
+        let own = nodes.iter().map(|&node| format!(" tls/{}.pem", self.deployment.node_name(node)));
+        let certificates = match self.case.has_replicas {
+            // Any replica may move here, and `replace` runs here.
+            true => "tls/*.pem".to_string(),
+            false => format!("tls/authority.pem{}", String::from_iter(own)),
+        };
+        must(&format!("cd {at}; mkdir {name}; cp --parents d.toml {certificates} {name}"));
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{net}")).arg(&self.case.program);
+        command.args(["node", &format!("{at}/{name}/d.toml"), &name]);
+        command.stderr(File::create(format!("{at}/{name}.log")).expect("a log file"));
+        let machine = Machine { name, nodes, net, address, command, process: None, is_off: false };
+        let machine = self.machines.push_mut(machine);
+        network::add_machine(&machine.net, &self.bridge, &machine.address);
+    }
+
+    /// Runs the case with this `index` under load.
+    fn run(&mut self, faults: usize, index: usize) {
+        let (protocol, seed) = (self.case.protocol, number("--seed", 1) + index as u64);
         println!("{}: {} machines, {faults} faults, seed {seed}", self.case.name, self.machines.len());
-        let all = Vec::from_iter((0..self.deployment.layout().nodes()).map(NodeIndex));
-        self.wait_ready(&all);
-        let (protocol, deployment, shared) =
-            (self.case.protocol, self.deployment.clone(), self.shared.clone());
-        let load = if self.case.is_replicated { kv::load } else { commits::load };
-        let clients = spawn(move || load(protocol, &deployment, &shared, seed));
-        let (has_workers, deployment, shared) =
-            (self.case.has_workers, self.deployment.clone(), self.shared.clone());
-        let writers = has_workers.then(|| spawn(move || writes::load(&deployment, &shared)));
+        self.wait_ready(&self.deployment.nodes());
+        let loads = Vec::from_iter(self.case.loads.iter().map(|&load| {
+            let (deployment, shared) = (self.deployment.clone(), self.shared.clone());
+            spawn(move || load(protocol, &deployment, &shared, seed))
+        }));
         self.wait_served("it does not serve");
+        match self.case.has_replicas {
+            // Two cases with three faults each then cover all kinds.
+            true => self.fail_replicas(faults, 3 * index, seed),
+            false => self.fail_members(faults, seed),
+        }
+        self.shared.over.store(true, Relaxed);
+        for clients in loads {
+            println!("{}", clients.join().expect("the clients failed, see above"));
+        }
+    }
+
+    fn fail_members(&mut self, faults: usize, seed: u64) {
+        let Case { protocol, has_workers, .. } = *self.case;
         let (groups, kinds) = match has_workers {
-            true => (vec![all], &FAULTS[..]),
+            true => (vec![self.deployment.nodes()], &FAULTS[..]),
             false => (fate_groups(protocol.role_infos, &self.deployment.layout()), &FAULTS[..3]),
         };
         let (mut rng, mut recoveries) = (Rng::part(seed, 1000), Vec::new());
@@ -269,7 +273,7 @@ impl<'a> Cluster<'a> {
             }
             self.machines.iter_mut().filter(is_hit).for_each(|machine| machine.set_fault(&fault, true));
             self.pass(length);
-            if self.case.is_replicated && length > 1000 && !is_total {
+            if self.case.name.starts_with("multi_paxos") && length > 1000 && !is_total {
                 self.wait_served("it does not serve during the fault");
             }
             self.machines.iter_mut().filter(is_hit).for_each(|machine| machine.set_fault(&fault, false));
@@ -282,10 +286,6 @@ impl<'a> Cluster<'a> {
             self.shared.faulty_until.store(0, Relaxed);
             self.pass(rng.below(300) as u64);
         }
-        self.shared.over.store(true, Relaxed);
-        for clients in writers.into_iter().chain([clients]) {
-            println!("{}", clients.join().expect("the clients failed, see above"));
-        }
         assert!(!has_workers || faults < FAULTS.len() || self.snapshots > 0, "no node has taken a snapshot");
         recoveries.sort_unstable();
         if let Some((median, longest)) = recoveries.get(recoveries.len() / 2).zip(recoveries.last()) {
@@ -296,12 +296,16 @@ impl<'a> Cluster<'a> {
     }
 
     /// Runs the restart loops until a condition holds.
-    fn wait(&mut self, otherwise: &str, holds: impl Fn(&Self) -> bool) {
+    fn wait(&mut self, otherwise: &str, mut holds: impl FnMut(&Self) -> bool) {
+        self.wait_for(otherwise, |cluster| holds(cluster).then_some(()));
+    }
+
+    fn wait_for<T>(&mut self, otherwise: &str, mut find: impl FnMut(&Self) -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(90);
         loop {
             self.machines.iter_mut().for_each(|machine| machine.supervise(&self.shared));
-            if holds(self) {
-                return;
+            if let Some(found) = find(self) {
+                return found;
             }
             assert!(Instant::now() < deadline, "{}: {otherwise}; see {}", self.case.name, self.dir.display());
             sleep(Duration::from_millis(20));
@@ -318,7 +322,8 @@ impl<'a> Cluster<'a> {
             let stats = |node| Control::connect(cluster.case.protocol, &cluster.deployment, node)?.stats();
             nodes.iter().all(|&node| stats(node).is_ok_and(|stats| stats.ready))
         });
-        if self.case.has_workers {
+        // A replica's incarnation changes with each failover.
+        if self.case.has_workers && !self.case.has_replicas {
             nodes.iter().for_each(|&node| self.check_incarnation(node));
         }
     }
@@ -356,13 +361,14 @@ impl Drop for Cluster<'_> {
 }
 
 fn deployment_file(case: &Case, subnet: &str, dir: &str) -> String {
-    let durability = option("--durability").filter(|_| !case.protocol.is_sharded);
+    let durability = option("--durability").filter(|_| !case.protocol.is_sharded && !case.has_replicas);
     let (name, durability) = (case.protocol.name, durability.unwrap_or("group-commit".into()));
     let mut text = format!(
         "protocol = '{name}'\ndurability = '{durability}'\ntls = 'tls'\nevents_dir = '{dir}/events'\n"
     );
     if case.has_workers {
-        text += "workers = 2\nparams.keep = 500\nlimits.snapshot_bytes = 4096\n";
+        text += "workers = 2\nlimits.snapshot_bytes = 4096\n";
+        text += if case.has_replicas { "" } else { "params.keep = 500\n" };
     }
     let mut addresses = (1..).map(|host| format!("{subnet}.{host}:7000"));
     for (role, info) in
@@ -374,8 +380,13 @@ fn deployment_file(case: &Case, subnet: &str, dir: &str) -> String {
             true => format!("{subnet}.{}:{}", 1 + node / partitions, 7000 + node % partitions % 2),
             false => addresses.next().expect("they do not end"),
         };
-        let own = Vec::from_iter((0..role.instances * partitions).map(address));
-        text += &format!("[roles.{}]\npartitions = {partitions}\naddresses = {own:?}\n", role.name);
+        let replicas = |node: u32| [1, 2, 3].map(|host| format!("{subnet}.{host}:{}", 7000 + node % 2));
+        let nodes = 0..role.instances * partitions;
+        text += &format!("[roles.{}]\npartitions = {partitions}\n", role.name);
+        text += &match case.has_replicas {
+            true => format!("replicas = 3\naddresses = {:?}\n", Vec::from_iter(nodes.map(replicas))),
+            false => format!("addresses = {:?}\n", Vec::from_iter(nodes.map(address))),
+        };
         text.extend(info.whole.is_none().then(|| format!("instances = {}\n", role.instances)));
     }
     text

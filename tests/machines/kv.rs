@@ -1,4 +1,4 @@
-//! Clients of MultiPaxos, whose history must be linearizable.
+//! Clients of MultiPaxos and of the partitioned store, whose history must be linearizable.
 
 use crate::{CLIENTS, Shared, TIMEOUT};
 use anabranch::client::{CallError, Client};
@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// How long clients use one set of keys. Calls time out sooner, so each key's history is complete soon after its round.
 const ROUND: Duration = Duration::from_secs(20);
+/// This client only reads, and has its own connections. So it can stay with a deposed leader that the others have left.
+const READER: usize = 0;
 
 /// The requests and responses that the clients have recorded.
 struct Recorded {
@@ -38,8 +40,10 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
     let (mut held, mut longest, mut checked) = (BTreeMap::new(), 0, 0);
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let client = Client::connect(protocol, deployment).await.expect("all are ready");
+        let reader = Client::connect(protocol, deployment).await.expect("all are ready");
         let mut clients = Vec::new();
         for number in 0..CLIENTS {
+            let client = if number == READER { &reader } else { &client };
             let (client, shared, recorded) = (client.clone(), shared.clone(), recorded.clone());
             clients.push(tokio::task::spawn_local(async move {
                 ask(client, &shared, &recorded, number, seed).await
@@ -94,7 +98,8 @@ async fn ask(client: Client, shared: &Shared, recorded: &RefCell<Recorded>, numb
         let (name, mut args) = {
             let mut recorded = recorded.borrow_mut();
             recorded.asked += 1;
-            generate(&mut rng, recorded.asked)
+            let mut requests = std::iter::repeat_with(|| generate(&mut rng, recorded.asked));
+            requests.find(|(name, _)| number != READER || name == "read").expect("they do not end")
         };
         let Value::Variant(_, _, fields) = &mut args[0] else { unreachable!("a command") };
         let mut own = fields.to_vec();
@@ -112,7 +117,8 @@ async fn ask(client: Client, shared: &Shared, recorded: &RefCell<Recorded>, numb
         at(recorded, &|history, now| history.invoke(number, now, "submit", args[0].clone()));
         match client.call(&name, &args).await {
             Ok(Value::Tuple(reply)) => {
-                shared.answered.fetch_add(1, Relaxed);
+                shared.answer(number);
+                shared.answered.fetch_add(u64::from(number != READER), Relaxed);
                 at(recorded, &|history, now| history.ok(number, now, reply[0].clone()));
             }
             Err(CallError::NotSent(why)) => {

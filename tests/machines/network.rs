@@ -46,9 +46,9 @@ pub fn filter(net: &str, rule: &str) -> String {
     )
 }
 
-/// The command that drops all packets between a machine and the others.
-pub fn isolate(net: &str, address: &str) -> String {
-    filter(net, &format!("ip saddr != {address} drop; ip daddr != {address} drop"))
+/// The command that drops all packets except within `side`: the machine's address, or a set such as `{ a, b }`.
+pub fn isolate(net: &str, side: &str) -> String {
+    filter(net, &format!("ip saddr != {side} drop; ip daddr != {side} drop"))
 }
 
 /// The command that removes a machine's filters.

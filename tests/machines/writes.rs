@@ -1,10 +1,10 @@
-//! Clients of sharded MultiPaxos that write each key once, so that no later write hides a lost one.
+//! Clients of a store that write each key once, so that no later write hides a lost one.
 
 use crate::Shared;
-use anabranch::Bytes;
+use anabranch::client::Client;
+use anabranch::core::node::Protocol;
+use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
-use anabranch_protocols::multi_paxos::kv::{Command, Outcome};
-use anabranch_protocols::multi_paxos::multi_paxos_sharded::multi_paxos_sharded::Client;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,10 +14,10 @@ const WRITERS: usize = 4;
 const READS_IN_FLIGHT: usize = 256;
 
 /// Writes until the run is over, and then reads every acknowledged write. Returns a report.
-pub fn load(deployment: &Deployment, shared: &Arc<Shared>) -> String {
+pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Shared>, _: u64) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let client = Client::connect(deployment).await.expect("all are ready");
+        let client = Client::connect(protocol, deployment).await.expect("all are ready");
         let writers = (0..WRITERS).map(|writer| write(client.clone(), shared.clone(), writer));
         let acknowledged = JoinSet::from_iter(writers).join_all().await.concat();
         for keys in acknowledged.chunks(READS_IN_FLIGHT) {
@@ -29,12 +29,13 @@ pub fn load(deployment: &Deployment, shared: &Arc<Shared>) -> String {
 }
 
 /// Returns the keys whose writes were acknowledged. Each key is also its value.
-async fn write(client: Client, shared: Arc<Shared>, writer: usize) -> Vec<Bytes> {
+async fn write(client: Client, shared: Arc<Shared>, writer: usize) -> Vec<Value> {
     let (mut acknowledged, mut number) = (Vec::new(), 0u64);
     while !shared.over.load(Relaxed) {
         number += 1;
-        let key = Bytes::from(format!("writer {writer}, write {number}"));
-        if client.submit(Command::Put(key.clone(), key.clone())).await.is_ok() {
+        let key = Value::Bytes(format!("writer {writer}, write {number}").into());
+        let put = Value::Variant(1, "Put".into(), [key.clone(), key.clone()].into());
+        if client.call("submit", &[put]).await.is_ok() {
             acknowledged.push(key);
             shared.written.fetch_add(1, Relaxed);
         }
@@ -43,10 +44,11 @@ async fn write(client: Client, shared: Arc<Shared>, writer: usize) -> Vec<Bytes>
     acknowledged
 }
 
-async fn check(client: Client, shared: Arc<Shared>, key: Bytes) {
+async fn check(client: Client, shared: Arc<Shared>, key: Value) {
     let client = client.with_timeout(Duration::from_secs(60));
-    let outcome = client.submit(Command::Get(key.clone())).await;
-    if outcome != Ok(Outcome::Value(Some(key.clone()))) {
+    let outcome = client.call("submit", &[Value::Variant(0, "Get".into(), [key.clone()].into())]).await;
+    let expected = Value::Variant(0, "Value".into(), [Value::Option(Some(Box::new(key.clone())))].into());
+    if outcome.as_ref().ok() != Some(&Value::tuple([expected])) {
         shared.wrong(format!("the write of {key:?} was acknowledged, but its read returns {outcome:?}"));
     }
 }

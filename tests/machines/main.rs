@@ -15,24 +15,23 @@
 //! - a node exits although its machine had no fault,
 //! - not all nodes are ready again after the last fault.
 //!
-//! [`groups`] does the same for scaled protocols, with a machine for each node, and for whole hosts with workers.
+//! [`groups`] does the same for scaled protocols, with a machine for each node, and for hosts with workers or replicas.
 //!
 //! The test needs root, `nft`, `mkfs.ext4` and `fsfreeze`, and is skipped without them. It cleans up after itself.
 
-#[path = "machines/commits.rs"]
 mod commits;
-#[path = "machines/groups.rs"]
 mod groups;
-#[path = "machines/kv.rs"]
 mod kv;
-#[path = "machines/network.rs"]
+#[path = "../cases/ledger_scaled.rs"]
+#[rustfmt::skip] // `tests/rewritten.rs` compares it with the output of the command.
+mod ledger;
 mod network;
-#[path = "../runtime/tests/support/soak.rs"]
+#[path = "../../runtime/tests/support/soak.rs"]
 mod soak;
-#[path = "machines/writes.rs"]
+mod store;
+mod transfers;
 mod writes;
 /// The output of `cargo demo`.
-#[path = "machines/written.rs"]
 mod written;
 
 use anabranch::control::Control;
@@ -62,9 +61,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RECOVERY: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
-    // This binary is also the program of the protocol that `scale` wrote.
-    if std::env::args().nth(1).is_some_and(|word| ["node", "certify", "init"].contains(&word.as_str())) {
-        return anabranch_cli::run(&[written::two_pc_scaled::protocol()]);
+    // This binary is also the program of the protocols that the library lacks.
+    let subcommands = ["node", "certify", "init", "replace", "place"];
+    if std::env::args().nth(1).is_some_and(|word| subcommands.contains(&word.as_str())) {
+        let (store, bank) = (store::partitioned_store::protocol(), ledger::ledger_scaled::protocol());
+        return anabranch_cli::run(&[written::two_pc_scaled::protocol(), store, bank]);
     }
     network::unshare();
     soak::run("machines", &["--program", "--minutes", "--seed", "--faults"], true, || {
@@ -131,7 +132,10 @@ struct Shared {
     /// The time after which no new fault starts, in milliseconds.
     until: AtomicU64,
     answered: AtomicU64,
-    /// The number of acknowledged [`writes`].
+    /// By client: the time of its last response, in milliseconds.
+    answered_at: [AtomicU64; CLIENTS],
+    longest_gap_ms: AtomicU64,
+    /// The number of acknowledged [`writes`], transfers or commits.
     written: AtomicU64,
     /// The time until which more than one machine counts as faulty, in milliseconds.
     faulty_until: AtomicU64,
@@ -145,6 +149,8 @@ impl Shared {
             over: AtomicBool::new(false),
             until: AtomicU64::new(0),
             answered: AtomicU64::new(0),
+            answered_at: Default::default(),
+            longest_gap_ms: AtomicU64::new(0),
             written: AtomicU64::new(0),
             faulty_until: AtomicU64::new(0),
             wrong: Mutex::new(Vec::new()),
@@ -152,6 +158,11 @@ impl Shared {
     }
     fn now(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
+    }
+    /// Records the time of a response.
+    fn answer(&self, client: usize) {
+        let now = self.now();
+        self.longest_gap_ms.fetch_max(now - self.answered_at[client].swap(now, Relaxed), Relaxed);
     }
     fn log(&self, what: &str) {
         println!("{:>8.1} s  {what}", self.now() as f64 / 1000.0);
