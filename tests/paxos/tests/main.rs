@@ -2,3 +2,4 @@
 
 mod exhaustive;
 mod injected_bugs;
+mod replicas;
