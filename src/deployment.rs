@@ -123,29 +123,37 @@ pub(crate) fn process(protocol: &dyn Protocol, deployment: &Deployment, name: &s
     if let Some(found) = all.iter().position(|process| process.name == name.trim_matches(['[', ']'])) {
         return Ok(all.swap_remove(found));
     }
-    if deployment.workers.is_some() && deployment.find_node(name).is_none() {
+    if deployment.workers.is_some() && deployment.find(name).is_none() {
         let hosts = Vec::from_iter(all.iter().map(|process| &*process.name)).join(", ");
         return Err(usage(format!(
             "there is no host or node `{name}`\n  help: the hosts in `addresses` are {hosts}"
         )));
     }
-    let node = nodes(deployment, Some(name))?[0];
+    let node = node_or_replica(deployment, name)?;
     Ok(all.into_iter().find(|process| process.nodes().contains(&node)).expect("each node has a process"))
 }
 
-/// The node called `name`, or all nodes if `name` is `None`.
+/// The node or replica called `name`, or all nodes of the layout if `name` is `None`.
 pub fn nodes(deployment: &Deployment, name: Option<&str>) -> Result<Vec<NodeIndex>> {
-    let layout = deployment.layout();
-    match name {
-        None => Ok((0..layout.nodes()).map(NodeIndex).collect()),
-        Some(name) => match deployment.find_node(name) {
-            Some(position) => Ok(vec![layout.index(position)]),
-            None => {
-                let all: Vec<String> =
-                    (0..layout.nodes()).map(|i| deployment.node_name(NodeIndex(i))).collect();
-                let message = format!("there is no node `{name}`\n  help: the nodes are {}", all.join(", "));
-                Err(usage(message))
-            }
-        },
+    let Some(name) = name else { return Ok((0..deployment.layout().nodes()).map(NodeIndex).collect()) };
+    let all = deployment.nodes();
+    let node = deployment.find(name).filter(|node| node.slot().is_none() || all.contains(node));
+    node.map(|node| vec![node]).ok_or_else(|| {
+        usage(format!("there is no node `{name}`\n  help: the nodes are {}", names(deployment, &all)))
+    })
+}
+
+/// What runs under `name`: a replica, or a node without replicas.
+pub(crate) fn node_or_replica(deployment: &Deployment, name: &str) -> Result<NodeIndex> {
+    let node = nodes(deployment, Some(name))?[0];
+    let replicas = deployment.replicas_of(node);
+    if replicas.contains(&node) {
+        return Ok(node);
     }
+    Err(usage(format!("{name} has replicas\n  help: name one of {}", names(deployment, &replicas))))
+}
+
+/// The names of `nodes`, separated by commas.
+pub(crate) fn names(deployment: &Deployment, nodes: &[NodeIndex]) -> String {
+    Vec::from_iter(nodes.iter().map(|&node| deployment.node_name(node))).join(", ")
 }

@@ -10,6 +10,7 @@ use crate::replace::replaced_together;
 use anabranch_core::data::Schema;
 use anabranch_core::link::directory::Directory;
 use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, shard_of, shards};
+use anabranch_core::replica::SLOTS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -77,10 +78,12 @@ pub fn ask_all<T: Send>(
 ) -> Vec<(NodeIndex, Result<T, QueryError>)> {
     // Callers keep the connections.
     crate::start::raise_file_limit();
-    let (addresses, mut workers) = (deployment.addresses(), BTreeMap::<_, Vec<NodeIndex>>::new());
+    let (located, mut workers) = (deployment.located(), BTreeMap::<_, Vec<NodeIndex>>::new());
     for &node in nodes {
-        let address = addresses.as_ref().map(|all| all[node.0 as usize]);
-        workers.entry((address, deployment.workers.is_none().then_some(node))).or_default().push(node);
+        workers
+            .entry((located.get(&node), deployment.workers.is_none().then_some(node)))
+            .or_default()
+            .push(node);
     }
     let queues = Vec::from_iter(workers.into_values().map(|nodes| (nodes.len(), Mutex::new(nodes))));
     let lane = &|queue: &Mutex<Vec<NodeIndex>>| {
@@ -102,6 +105,18 @@ pub fn ask_all<T: Send>(
     nodes.iter().map(|&node| (node, responses.remove(&node).unwrap_or_else(unasked))).collect()
 }
 
+/// Like [`Control::connect`]. If that fails, asks the other nodes whether `node` or its replicas have moved.
+pub fn connect(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+) -> Result<Control, QueryError> {
+    Control::connect(protocol, deployment, node).or_else(|error| {
+        let survey = Survey::of_shard(protocol, deployment, node);
+        if survey.runs(node) { Control::connect(protocol, survey.deployment(), node) } else { Err(error) }
+    })
+}
+
 /// The protocol's `membership` request, if the protocol tracks voting members of `role` (or of the role that `role` is
 /// a part of) instead of counting member slots.
 ///
@@ -114,6 +129,8 @@ pub fn membership(protocol: &dyn Protocol, role: u16) -> Option<RequestInfo> {
 }
 
 /// A deployment's membership and health, as reported by the nodes that are reachable.
+///
+/// It queries every replica. For a node with replicas, it reports what the primary does.
 pub struct Survey<'a> {
     protocol: &'a dyn Protocol,
     deployment: Deployment,
@@ -148,12 +165,12 @@ impl<'a> Survey<'a> {
             survey.deployment.follow(&survey.directory);
             // If no node responded, try the empty slots too: all initial members may have left.
             let nobody = !tried.is_empty() && survey.answers.values().all(Result::is_err);
-            let slots = (0..deployment.layout().nodes()).map(NodeIndex);
+            let slots = survey.deployment.nodes().into_iter();
             let slots = slots.filter(|&node| shard.is_none_or(|one| survey.share_shard(one, node)));
             let asked = slots.filter(|node| nobody || !survey.directory.is_absent(node.0));
-            let addresses = survey.deployment.addresses();
-            let address = |node: NodeIndex| addresses.as_ref().map(|all| all[node.0 as usize]);
-            let nodes: Vec<NodeIndex> = asked.filter(|&node| tried.insert((node, address(node)))).collect();
+            let located = survey.deployment.located();
+            let nodes: Vec<NodeIndex> =
+                asked.filter(|&node| tried.insert((node, located.get(&node).copied()))).collect();
             if nodes.is_empty() {
                 survey.answers.retain(|node, _| !survey.directory.is_absent(node.0));
                 if survey.answers.values().any(Result::is_err) {
@@ -353,8 +370,18 @@ impl<'a> Survey<'a> {
         (others <= all / 2).then_some((others, all / 2 + 1))
     }
 
-    fn stats(&self, node: NodeIndex) -> Option<&NodeStats> {
-        Some(&self.answers.get(&node)?.as_ref().ok()?.1)
+    /// The statistics of a node or a replica, if it responds.
+    pub fn stats(&self, node: NodeIndex) -> Option<&NodeStats> {
+        Some(&self.answers.get(&self.responder(node))?.as_ref().ok()?.1)
+    }
+
+    /// The primary of `node` if it has one, and otherwise `node` itself.
+    fn responder(&self, node: NodeIndex) -> NodeIndex {
+        let epoch = |replica: NodeIndex| {
+            let status = self.answers.get(&replica)?.as_ref().ok()?.1.replica.as_ref()?;
+            (status.is_primary && node.slot().is_none()).then_some((status.epoch, replica))
+        };
+        (0..SLOTS).filter_map(|slot| epoch(node.replica(slot))).max().map_or(node, |(_, primary)| primary)
     }
 
     /// Whether `node`'s disk is healthy, and it reaches at least half of the responding nodes of each role, not
@@ -378,7 +405,8 @@ impl<'a> Survey<'a> {
 
     /// Whether `node`'s disk accepts a write, which an idle node would not know. If not, the node counts as
     /// unreachable.
-    fn writes(&mut self, node: NodeIndex) -> bool {
+    pub fn writes(&mut self, node: NodeIndex) -> bool {
+        let node = self.responder(node);
         if let Some(Ok((control, _))) = self.answers.get_mut(&node)
             && let Err(error) = control.probe()
         {
@@ -414,7 +442,7 @@ impl<'a> Survey<'a> {
     /// Whether two nodes are in the same shard, and therefore communicate. Always true unless the protocol is sharded.
     pub fn share_shard(&self, one: NodeIndex, other: NodeIndex) -> bool {
         let shards = shards(self.protocol, &self.deployment.layout());
-        shard_of(one, shards) == shard_of(other, shards)
+        shard_of(one.logical(), shards) == shard_of(other.logical(), shards)
     }
 
     /// The other nodes that are present in a node's shard.
@@ -427,15 +455,13 @@ impl<'a> Survey<'a> {
         self.instance(node).into_iter().filter(|&other| self.share_shard(node, other)).collect()
     }
 
-    fn address(&self, node: NodeIndex) -> Option<SocketAddr> {
-        self.deployment.addresses().map(|all| all[node.0 as usize])
-    }
-
     /// Whether `change` is already in effect. Applying it again then does nothing, so a failed command is safe to
     /// retry.
     pub fn is_done(&self, node: NodeIndex, change: Change) -> bool {
         match change {
-            Change::Add(address) => !self.directory.is_absent(node.0) && self.address(node) == Some(address),
+            Change::Add(address) => {
+                !self.directory.is_absent(node.0) && self.deployment.address(node) == Some(address)
+            }
             // Ignore the deployment file, which may have been edited first.
             Change::Move(address) => self.directory.address(node.0) == Some(address),
             Change::Remove => self.directory.is_absent(node.0),
@@ -549,11 +575,16 @@ impl<'a> Survey<'a> {
             deciders.retain(|other| speculates[other.0 as usize]);
             deciders.insert(0, node);
         } else {
-            // Concurrent commands for one role pick the same node, which serialises them.
-            deciders.sort_by_key(|&other| (!self.works(other, node), fellows.contains(&other)));
+            // Concurrent commands for one role pick the same node, which serialises them. A primary comes last,
+            // because its standbys do not record the change.
+            let is_replicated = |other| self.responder(other) != other;
+            deciders.sort_by_key(|&other| {
+                (!self.works(other, node), is_replicated(other), fellows.contains(&other))
+            });
         }
         let mut outcome = Err(QueryError::Declined("no node that can decide the change is reachable".into()));
         for decider in deciders {
+            let decider = self.responder(decider);
             // A node whose disk hangs would apply the change at some unknown later time.
             if !self.writes(decider) {
                 continue;
@@ -574,7 +605,7 @@ impl<'a> Survey<'a> {
         let before = self.directory.version(node.0);
         let until = Instant::now() + timeout;
         let mut known = false;
-        let peers = BTreeSet::from_iter(self.peers(node));
+        let peers = BTreeSet::from_iter(self.peers(node).map(|other| self.responder(other)));
         for (other, answer) in self.answers.into_iter().filter(|(other, _)| peers.contains(other)) {
             let Ok((mut control, _)) = answer else { continue };
             loop {
@@ -615,8 +646,9 @@ impl<'a> Survey<'a> {
             }
             (Change::Add(address) | Change::Move(address), _) => {
                 deployment.exposes(address).map_or(Ok(()), impossible)?;
-                let has_it =
-                    self.present().find(|&other| other != node && self.address(other) == Some(address));
+                let mut located = deployment.located();
+                located.retain(|&other, at| other != node && *at == address && !directory.is_absent(other.0));
+                let has_it = located.into_keys().next();
                 // With `workers`, the nodes at one address share a thread.
                 let Some(other) = has_it.filter(|_| deployment.workers.is_none()) else { return Ok(()) };
                 return impossible(format!("{address} is the address of {}", deployment.node_name(other)));

@@ -385,6 +385,15 @@ impl NodeStats {
             put("anabranch_disk_waiting_bytes", "gauge", &[("", &disk.waiting_bytes)]);
             put("anabranch_disk_busy_seconds", "gauge", &[("", &seconds(disk.busy_ms))]);
         }
+        if let Some(replica) = &self.replica {
+            put("anabranch_replica_primary", "gauge", &[("", &u8::from(replica.is_primary))]);
+            put("anabranch_replica_epoch", "gauge", &[("", &replica.epoch)]);
+            put("anabranch_replica_lag_records", "gauge", &[("", &replica.lag)]);
+            put("anabranch_replica_voting_members", "gauge", &[("", &replica.voting.len())]);
+            // A replica that joins does not count until it votes, so that the two counts give the tolerance.
+            let live = replica.voting.iter().filter(|&slot| replica.live.contains(slot)).count();
+            put("anabranch_replica_live_members", "gauge", &[("", &live)]);
+        }
         let mut of_peers = |name: &str, value: &dyn Fn(&PeerStats) -> f64| {
             let values: Vec<f64> = self.peers.iter().map(value).collect();
             let rows = self.peers.iter().zip(&values);
@@ -567,6 +576,7 @@ mod tests {
             node: "a.0".into(),
             peers: vec![PeerStats { queued_bytes: 7, ..peer("b.0") }],
             counters: Counters { requests_in: 3, queued_peak: 9, ..Counters::default() },
+            replica: Some(ReplicaStatus { lag: 4, ..ReplicaStatus::default() }),
             ..NodeStats::default()
         };
         let text = stats.prometheus();
@@ -574,6 +584,7 @@ mod tests {
             "# TYPE anabranch_requests_in_total counter\nanabranch_requests_in_total{node=\"a.0\"} 3\n",
             "# TYPE anabranch_queued_peak gauge\nanabranch_queued_peak{node=\"a.0\"} 9\n",
             "anabranch_peer_queued_bytes{node=\"a.0\",peer=\"b.0\"} 7\n",
+            "anabranch_replica_lag_records{node=\"a.0\"} 4\n",
         ] {
             assert!(text.contains(line), "{text}");
         }

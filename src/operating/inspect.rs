@@ -4,15 +4,16 @@ use crate::Protocols;
 use crate::args::{Format, Inspect};
 use crate::deployment::{nodes, running};
 use crate::exit::{Exit, Result, usage};
+use crate::operating::status::groups::duty;
 use crate::table;
-use anabranch::control::{Control, QueryError};
+use anabranch::control::QueryError;
 use anabranch::core::count;
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::json::object;
-use anabranch::members::Survey;
+use anabranch::members::connect;
 use anabranch::metrics::NodeStats;
 use serde_json::json;
 
@@ -20,7 +21,12 @@ use serde_json::json;
 pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
     let (protocol, deployment) = running(&args.deployment, protocols)?;
     let mut exit = Exit::Ok;
-    for node in nodes(&deployment, args.node.as_deref())? {
+    // Each replica has counters, but only a primary shows tables.
+    let chosen = match (args.node.as_deref(), &args.table) {
+        (None, None) => deployment.nodes(),
+        (name, _) => nodes(&deployment, name)?,
+    };
+    for node in chosen {
         let name = deployment.node_name(node);
         let shown = match &args.table {
             Some(table) => rows(args, protocol, &deployment, node, table)?,
@@ -36,18 +42,6 @@ pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
         }
     }
     Ok(exit)
-}
-
-/// Connects to `node`. If that fails, asks the other nodes whether it has moved to a new address.
-fn connect(
-    protocol: &dyn Protocol,
-    deployment: &Deployment,
-    node: NodeIndex,
-) -> std::result::Result<Control, QueryError> {
-    Control::connect(protocol, deployment, node).or_else(|error| {
-        let survey = Survey::of_shard(protocol, deployment, node);
-        if survey.runs(node) { Control::connect(protocol, survey.deployment(), node) } else { Err(error) }
-    })
 }
 
 fn counters(
@@ -82,6 +76,9 @@ fn describe(stats: &NodeStats) -> String {
             "  its host's nodes share that process; its worker {worker} has used {cpu:.2} s of CPU\n"
         );
     }
+    if let Some(status) = &stats.replica {
+        out += &format!("  {}; epoch {}, record {}\n", duty(status), status.epoch, status.record);
+    }
     stats.health_problems().iter().for_each(|problem| out += &format!("  ! {}\n", problem.text));
     let counters = serde_json::to_value(&stats.counters).expect("counters are plain data");
     let mut rows = Vec::new();
@@ -104,7 +101,7 @@ fn rows(
     node: NodeIndex,
     table: &str,
 ) -> Result<std::result::Result<(), QueryError>> {
-    let role = deployment.layout().position(node).map_or(0, |position| position.role);
+    let role = deployment.position(node).map_or(0, |position| position.role);
     let tables = &protocol.tables;
     let Some(info) = tables.iter().find(|t| t.name == table && t.role == role) else {
         // If no node is named, skip the nodes whose role does not have this table.

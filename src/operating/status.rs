@@ -1,10 +1,11 @@
 //! `anabranch status`: shows all nodes of a deployment on one screen, and explains each problem.
 
+pub(super) mod groups;
 mod hosts;
 
 use crate::Protocols;
 use crate::args::{Format, Status};
-use crate::deployment::{file_of, has_program, nodes, running};
+use crate::deployment::{file_of, has_program, running};
 use crate::exit::{Exit, Result, describe, usage};
 use crate::operating::deploy::warnings::without_durability;
 use crate::table::{self, columns};
@@ -13,7 +14,8 @@ use anabranch::control::{Control, QueryError};
 use anabranch::core::link::directory::Directory;
 use anabranch::core::node::{NodeIndex, Protocol, shard_of, shards};
 use anabranch::deploy::{Deployment, Running, parse_duration};
-use anabranch::metrics::{DISK, NodeStats, PeerStats, REQUESTS, size, time};
+use anabranch::metrics::{DISK, NodeStats, PeerStats, REQUESTS, ReplicaStatus, size, time};
+use groups::Group;
 use hosts::{Cpu, Rounds};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +38,8 @@ const MAX_LINES: usize = 24;
 const MAX_NAMES: usize = 6;
 
 type Response = Result<NodeStats>;
+/// By node or replica.
+type Seen = BTreeMap<NodeIndex, LastSeen>;
 
 /// Runs the subcommand.
 pub fn run(args: &Status, protocols: &Protocols) -> Result {
@@ -65,16 +69,25 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         .is_some()
         .then(|| Rounds::new(file_of(&args.deployment), protocol, deployment.clone()));
     // Without workers, use a thread per node and address, so that a node that hangs does not delay the others.
-    let begin = |node: NodeIndex, at: Option<SocketAddr>| {
-        let (path, sender, moved) = (file_of(&args.deployment), sender.clone(), moved.clone());
-        if deployment.workers.is_none() {
-            std::thread::spawn(move || poll(&path, protocol, node, at, &moved, &sender));
-        }
-        LastSeen { name: deployment.node_name(node), host: None, at, response: None, rate: None, cpu: None }
-    };
-    let mut seen: Vec<LastSeen> =
-        nodes(&deployment, None)?.into_iter().map(|node| begin(node, None)).collect();
     let directory = || moved.lock().expect("the lock is not poisoned").clone();
+    let follow = |seen: &mut Seen| {
+        let (directory, mut deployment) = (directory(), deployment.clone());
+        deployment.follow(&directory);
+        let mut before = std::mem::take(seen);
+        for node in deployment.nodes() {
+            let at = directory.address(node.0);
+            let begin = || {
+                let (path, sender, moved) = (file_of(&args.deployment), sender.clone(), moved.clone());
+                std::thread::spawn(move || poll(&path, protocol, node, at, &moved, &sender));
+                LastSeen { name: deployment.node_name(node), at, ..LastSeen::default() }
+            };
+            seen.insert(node, before.remove(&node).filter(|old| old.at == at).unwrap_or_else(begin));
+        }
+    };
+    let mut seen = Seen::new();
+    if rounds.is_none() {
+        follow(&mut seen);
+    }
     let began = Instant::now();
     let mut out = std::io::stdout();
     loop {
@@ -92,26 +105,24 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
                 receiver.recv_timeout(until.saturating_duration_since(Instant::now()))
         {
             // Ignore responses from a node's old address, where a process may still be running.
-            let node: NodeIndex = node;
-            if seen[node.0 as usize].at == at {
-                seen[node.0 as usize].take(response);
+            if let Some(seen) = seen.get_mut(&node).filter(|seen| seen.at == at) {
+                seen.take(response);
             }
-            let directory = directory();
-            for (node, seen) in
-                (0..).zip(&mut seen).filter(|(node, seen)| seen.at != directory.address(*node))
-            {
-                *seen = begin(NodeIndex(node), directory.address(node));
-            }
+            follow(&mut seen);
             // Computing a rate needs two responses.
-            if !args.watch && seen.iter().all(|seen| seen.rate.is_some() || seen.failed()) {
+            if !args.watch && seen.values().all(|seen| seen.rate.is_some() || seen.failed()) {
                 break;
             }
         }
-        let subsets = seen.iter().map(|seen| Running::path_for_subset(&args.deployment, &seen.name));
+        let subsets = seen.values().map(|seen| Running::path_for_subset(&args.deployment, &seen.name));
         let supervisors = subsets.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
         let mut down: BTreeMap<_, _> =
             supervisors.filter(Running::is_live).flat_map(|running| running.down).collect();
-        let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
+        let (directory, mut ordered) = (directory(), Vec::from_iter(&seen));
+        ordered.sort_by_key(|(node, _)| node.logical());
+        let absent = ordered.iter().filter(|(node, _)| directory.is_absent(node.0));
+        let absent = BTreeSet::from_iter(absent.map(|(_, seen)| seen.name.clone()));
+        let rows = present(ordered.iter().map(|(_, seen)| seen.row(began)).collect(), &absent);
         // A supervisor notices and records a node's exit only after a short delay.
         let supervisor = Running::read(&args.deployment).filter(Running::is_live);
         let how = supervisor.map(|it| {
@@ -137,8 +148,9 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         if let Some(warning) = without_durability(protocol, &deployment).filter(|_| !args.watch) {
             eprintln!("warning: {warning}");
         }
+        let groups = groups::of(&rows);
         let text = match args.format {
-            Format::Json => rows.iter().map(|row| row.json(&problems)).collect(),
+            Format::Json => rows.iter().map(|row| row.json(&problems, &groups)).collect(),
             Format::Text => screen(protocol.name, &rows, &problems),
         };
         // Draw over the previous screen, because clearing it first would flicker.
@@ -194,6 +206,7 @@ fn poll(
 }
 
 /// The latest response of a node.
+#[derive(Default)]
 struct LastSeen {
     name: String,
     /// The node's host, if the deployment has `workers`.
@@ -263,9 +276,7 @@ enum State {
 
 /// Removes the rows of empty member slots, according to the newest membership that any node knows. If all slots of a
 /// role are empty, the deployment cannot work, so those rows are kept and shown as down.
-fn present(mut rows: Vec<Row>, directory: &Directory) -> Vec<Row> {
-    let absent = (0..).zip(&rows).filter(|(slot, _)| directory.is_absent(*slot));
-    let absent: BTreeSet<String> = absent.map(|(_, row)| row.name.clone()).collect();
+fn present(mut rows: Vec<Row>, absent: &BTreeSet<String>) -> Vec<Row> {
     let role = |row: &Row| row.name.split('.').next().unwrap_or_default().to_string();
     let occupied: BTreeSet<String> =
         rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
@@ -296,6 +307,19 @@ impl Row {
         }
     }
 
+    /// The name of the node that this is a replica of. Only the names of replicas end in a letter.
+    fn group(&self) -> Option<&str> {
+        self.name.strip_suffix(|last: char| last.is_ascii_lowercase())
+    }
+
+    fn replica(&self) -> Option<&ReplicaStatus> {
+        self.stats()?.replica.as_ref()
+    }
+
+    fn is_primary(&self) -> bool {
+        self.replica().is_some_and(|status| status.is_primary)
+    }
+
     fn ready(&self) -> bool {
         self.stats().is_some_and(|stats| stats.serves().is_ok())
     }
@@ -311,15 +335,19 @@ impl Row {
         }
     }
 
-    fn json(&self, problems: &Problems) -> String {
-        let problems: Vec<&str> =
-            problems.iter().filter(|one| one.node == self.name).map(|one| one.text.as_str()).collect();
+    fn json(&self, problems: &Problems, groups: &BTreeMap<&str, Group>) -> String {
+        let own = problems.iter().filter(|one| one.node == self.name || Some(&*one.node) == self.group());
+        let problems = Vec::from_iter(own.map(|one| one.text.as_str()));
         let mut value = json!({
             "node": self.name, "state": self.word().to_lowercase(), "requests_per_s": self.rate,
             "troubles": problems, "stats": self.stats(),
         });
         if let Some(host) = &self.host {
             value["host"] = json!(host);
+        }
+        if let Some(group) = self.group() {
+            value["replica_of"] = json!(group);
+            value["primary"] = json!(groups[group].primary);
         }
         format!("{value}\n")
     }
@@ -328,11 +356,20 @@ impl Row {
 /// Lists each problem once: a node that is down is reported for itself, not for every peer that cannot reach it. `down`
 /// has the exit cause of each node that a supervisor is restarting.
 fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
-    let mut problems = Vec::new();
+    let groups = groups::of(rows);
+    let mut problems = Vec::from_iter(groups.iter().flat_map(|(name, group)| {
+        group.problems().map(move |text| Problem {
+            node: name.to_string(),
+            text: text.into(),
+            key: text.into(),
+        })
+    }));
     let hangs =
         |row: &Row| row.stats().is_some_and(|stats| stats.health_problems().iter().any(|t| t.with == DISK));
     let has_hung_disk = rows.iter().any(hangs);
-    let absent = BTreeSet::from_iter(rows.iter().filter(|row| row.stats().is_none()).map(|row| &*row.name));
+    let mut absent =
+        BTreeSet::from_iter(rows.iter().filter(|row| row.stats().is_none()).map(|row| &*row.name));
+    absent.extend(groups.iter().filter(|(_, group)| group.primary.is_none()).map(|(name, _)| *name));
     let mut views = BTreeMap::<&str, Vec<&PeerStats>>::new();
     for peer in rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers) {
         views.entry(peer.node.as_str()).or_default().push(peer);
@@ -343,6 +380,8 @@ fn problems(rows: &[Row], down: &BTreeMap<String, String>) -> Problems {
         let awaited = seen
             .max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited))
             .map_or("", PeerStats::outage_consequence);
+        let is_spared = row.stats().is_none() && row.group().is_some_and(|group| groups[group].serves);
+        let awaited = if is_spared { "; its group still serves" } else { awaited };
         let mut report_as = |text: String, key: String| {
             problems.push(Problem { node: row.name.clone(), text: text + awaited, key: key + awaited });
         };
@@ -408,10 +447,14 @@ fn with_nodes_of_instances(
         let Some(instance) = instances.iter().find(|one| one.name == first && one.nodes.len() > 1) else {
             continue;
         };
+        // A replica's warnings begin with the name of its own node, which may equal that of the instance.
+        let Some(own) = deployment.find(node) else { continue };
+        if own.slot().is_some() && deployment.node_name(own.logical()) == first {
+            continue;
+        }
         let shards = shards(protocol, &deployment.layout());
-        let shard =
-            deployment.find_node(node).map(|position| shard_of(deployment.layout().index(position), shards));
-        let nodes = instance.nodes.iter().filter(|node| shard == Some(shard_of(**node, shards)));
+        let shard = |node: NodeIndex| shard_of(node.logical(), shards);
+        let nodes = instance.nodes.iter().filter(|node| shard(**node) == shard(own));
         let names = Vec::from_iter(nodes.map(|node| deployment.node_name(*node)));
         *text = format!("{first} ({}) {rest}", names.join(", "));
         key.push_str(&names.concat());
@@ -453,12 +496,18 @@ fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
     let arbiter = up.iter().find_map(|stats| stats.arbiter.as_ref());
     let arbiter = arbiter.map_or(String::new(), |node| format!(", fencing coordinator {node}"));
     let mut out = format!(
-        "{protocol}: {} of {} nodes ready, {} requests/s, {}{version}{arbiter}\n\n",
+        "{protocol}: {} of {} nodes ready, {} requests/s, {}{version}{arbiter}\n",
         rows.iter().filter(|row| row.ready()).count(),
         rows.len(),
         rows.iter().filter_map(|row| row.rate).sum::<u64>(),
         size(hosts::memory(rows)),
     );
+    let groups = groups::of(rows);
+    if !groups.is_empty() {
+        let serving = groups.values().filter(|group| group.serves).count();
+        out += &format!("{serving} of {} groups of replicas serve\n", groups.len());
+    }
+    out += "\n";
     let has_workers = rows.iter().any(|row| row.host.is_some());
     let [max_lines, max_names] = if has_workers { [MAX_LINES, MAX_NAMES] } else { [usize::MAX; 2] };
     let listed = Vec::from_iter(rows.iter().filter(|row| rows.len() <= max_lines || !row.ready()));
@@ -477,13 +526,15 @@ fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
         if has_workers { "host" } else { "memory" },
     ])];
     lines[0].extend(mixed.then(|| "version".to_string()));
+    lines[0].extend((!groups.is_empty()).then(|| "replica".to_string()));
     for row in listed.iter().take(max_lines) {
         let mut line = vec![row.name.clone(), row.word().to_string()];
         if let Some(stats) = row.stats() {
             // The backlog: bytes that peers keep for this node until it acknowledges them.
-            let kept = up.iter().flat_map(|stats| &stats.peers).filter(|peer| peer.node == row.name);
+            let name = row.group().filter(|_| row.is_primary()).unwrap_or(&row.name);
+            let kept = up.iter().flat_map(|stats| &stats.peers).filter(|peer| peer.node == name);
             line.extend([
-                stats.incarnation.to_string(),
+                row.replica().map_or(stats.incarnation, |status| status.epoch).to_string(),
                 time(stats.uptime_ms),
                 row.rate.map_or("?".into(), |rate| rate.to_string()),
                 size(kept.map(|peer| peer.queued_bytes).max().unwrap_or(0)),
@@ -491,6 +542,7 @@ fn screen(protocol: &str, rows: &[Row], problems: &Problems) -> String {
                 row.host.clone().unwrap_or_else(|| size(stats.rss_bytes)),
             ]);
             line.extend(mixed.then(|| stats.version.clone()));
+            line.extend(row.replica().map(groups::duty));
         }
         lines.push(line);
     }
@@ -570,11 +622,11 @@ mod tests {
     #[test]
     fn a_removed_node_is_not_reported_as_down() {
         let gone = down("b.1", State::Unreachable("no connection to b.1".into()));
-        let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
+        let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &BTreeSet::from(["b.1".into()]));
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(problems(&rows, &BTreeMap::new()).is_empty());
         // The last node of a role is still reported.
-        let rows = present(vec![up("a.0", &[]), up("b.0", &[])], &Directory::without([1]));
+        let rows = present(vec![up("a.0", &[]), up("b.0", &[])], &BTreeSet::from(["b.0".into()]));
         assert!(!is_healthy(&rows, &problems(&rows, &BTreeMap::new())));
     }
 

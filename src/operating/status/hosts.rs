@@ -1,6 +1,6 @@
 //! `status` of a deployment with `workers`, which may have thousands of nodes in a few processes.
 
-use super::{LastSeen, POLL_INTERVAL, Row, SILENT, State};
+use super::{LastSeen, POLL_INTERVAL, Row, SILENT, Seen, State};
 use crate::table::{self, columns};
 use anabranch::client::{ConnectError, LinkError};
 use anabranch::control::{Control, QueryError};
@@ -29,27 +29,29 @@ pub(super) struct Rounds {
 
 impl Rounds {
     pub fn new(file: PathBuf, protocol: &'static dyn Protocol, deployment: Deployment) -> Rounds {
-        let needed = 2 * u64::from(deployment.layout().nodes());
+        let needed = 2 * deployment.nodes().len() as u64;
         let keeps_controls = anabranch::raise_file_limit().is_none_or(|most| most > needed);
         Rounds { file, protocol, deployment, controls: BTreeMap::new(), keeps_controls, next: Instant::now() }
     }
 
     /// Waits until the next round is due, and asks each node once. Returns whether `seen` is complete: all rates are
     /// known, and no node turned out to be at another address.
-    pub fn poll(&mut self, moved: &Mutex<Directory>, seen: &mut [LastSeen]) -> bool {
+    pub fn poll(&mut self, moved: &Mutex<Directory>, seen: &mut Seen) -> bool {
         std::thread::sleep(self.next.saturating_duration_since(Instant::now()));
         self.next = Instant::now() + POLL_INTERVAL;
         // A restarted supervisor may have chosen other ports.
         if let Ok(loaded) = Deployment::load_running(&self.file, self.protocol)
-            && loaded.addresses().is_some_and(|all| all.len() == seen.len())
+            && loaded.addresses().is_some()
+            && loaded.layout().nodes() == self.deployment.layout().nodes()
         {
             self.deployment = loaded;
         }
         let mut moved = moved.lock().expect("the lock is not poisoned");
         self.deployment.follow(&moved);
         let (protocol, deployment, keeps) = (self.protocol, &self.deployment, self.keeps_controls);
-        let addresses = deployment.addresses().unwrap_or_default();
-        let key = |node: NodeIndex| (node, addresses[node.0 as usize]);
+        let located = deployment.located();
+        seen.retain(|node, _| located.contains_key(node));
+        let key = |node: NodeIndex| (node, located[&node]);
         let kept = Mutex::new(std::mem::take(&mut self.controls));
         let ask = |node: NodeIndex| {
             let control = kept.lock().expect("the lock is not poisoned").remove(&key(node));
@@ -57,9 +59,11 @@ impl Rounds {
             let mut control = control.map_or_else(connect, Ok)?;
             Ok((control.directory()?.changes(), control.stats()?, keeps.then_some(control)))
         };
-        let nodes = Vec::from_iter((0..seen.len() as u32).map(NodeIndex));
+        let nodes = Vec::from_iter(located.keys().copied());
         let (responses, mut has_moves) = (ask_all(deployment, &nodes, ask), false);
-        for ((node, response), seen) in responses.into_iter().zip(&mut *seen) {
+        for (node, response) in responses {
+            let new = || LastSeen { name: deployment.node_name(node), ..LastSeen::default() };
+            let seen = seen.entry(node).or_insert_with(new);
             match response {
                 Ok((changes, stats, control)) => {
                     has_moves |= !moved.merge(&changes).is_empty();
@@ -76,13 +80,13 @@ impl Rounds {
         }
         for process in deployment.processes(protocol) {
             for node in process.nodes() {
-                seen[node.0 as usize].host = Some(process.name.clone());
+                seen.entry(node).and_modify(|seen| seen.host = Some(process.name.clone()));
             }
         }
         let lacks_rate = |seen: &LastSeen| {
             seen.rate.is_none() && matches!(&seen.response, Some((at, Ok(_))) if at.elapsed() < SILENT)
         };
-        !has_moves && !seen.iter().any(lacks_rate)
+        !has_moves && !seen.values().any(lacks_rate)
     }
 }
 
@@ -141,6 +145,8 @@ pub(super) fn host_table(rows: &[Row]) -> String {
     rows.iter().for_each(|row| hosts.entry(row.host.clone().unwrap_or_default()).or_default().push(row));
     let mut lines =
         vec![table::row(["host", "nodes ready", "workers", "requests/s", "CPU", "busiest worker", "memory"])];
+    let has_replicas = rows.iter().any(|row| row.group().is_some());
+    lines[0].extend(table::row(["primaries", "largest lag"]).into_iter().filter(|_| has_replicas));
     for (host, rows) in hosts {
         let ready = rows.iter().filter(|row| row.ready()).count();
         let mut line = vec![host, format!("{ready} of {}", rows.len())];
@@ -155,6 +161,10 @@ pub(super) fn host_table(rows: &[Row]) -> String {
                 busiest.map_or("?".into(), |(cpu, port)| format!("{}% (port {port})", cpu.worker)),
                 size(stats.rss_bytes),
             ]);
+            if let Some(lag) = rows.iter().filter_map(|row| row.replica()).map(|status| status.lag).max() {
+                let primaries = rows.iter().filter(|row| row.is_primary()).count();
+                line.extend([primaries.to_string(), anabranch::core::count(lag as usize, "record")]);
+            }
         }
         lines.push(line);
     }
