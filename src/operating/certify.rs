@@ -47,6 +47,9 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
         args.days
     );
     println!("  each machine needs `authority.pem` and the files of its own nodes, clients or operators");
+    if deployment.has_replicas() {
+        println!("  the replicas of a node share its file, so each of their machines needs a copy");
+    }
     println!(
         "  `authority.key` can sign a certificate for any identity: keep it off the machines that run nodes"
     );

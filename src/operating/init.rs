@@ -2,7 +2,7 @@
 
 use crate::Protocols;
 use crate::args::Init;
-use crate::deployment::{load, nodes};
+use crate::deployment::{load, node_or_replica};
 use crate::exit::{Exit, Result, usage};
 use anabranch::Refusal;
 use anabranch::client::ConnectError;
@@ -11,6 +11,7 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
 use anabranch::members::ask_all;
 use anyhow::bail;
+use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -20,13 +21,13 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
     let processes = deployment.processes(protocol);
     let nodes_of = |name: &String| match processes.iter().find(|process| process.name == *name) {
         Some(process) => Ok(process.nodes()),
-        None => nodes(&deployment, Some(name)),
+        None => node_or_replica(&deployment, name).map(|node| vec![node]),
     };
     let named = args.nodes.iter().map(nodes_of).collect::<Result<Vec<_>>>()?.concat();
-    let addresses = deployment.addresses();
-    let is_here = |node: &NodeIndex| match &addresses {
+    let located = deployment.located();
+    let is_here = |node: &NodeIndex| match located.get(node) {
         _ if !named.is_empty() => named.contains(node),
-        Some(all) => UdpSocket::bind((all[node.0 as usize].ip(), 0)).is_ok(),
+        Some(address) => UdpSocket::bind((address.ip(), 0)).is_ok(),
         None => true,
     };
     if !deployment.present_nodes().iter().chain(&named).any(is_here) {
@@ -40,11 +41,16 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
     let here = here.map(|node| {
         format!("{} has already run in {}", deployment.node_name(*node), deployment.data_dir.display())
     });
-    if let Some(why) = here.or_else(|| evidence_of_earlier_run(protocol, &deployment, &names)) {
+    if let Some(why) = here.or_else(|| evidence_of_earlier_run(protocol, &deployment, &new)) {
+        let replicas = deployment.has_replicas().then_some(
+            "\n  help: a replica joins a group that has run by `anabranch place --running`, or by `anabranch replace` \
+             if it is a member already",
+        );
         bail!(
             "{why}; nothing was changed\n  \
              help: `init` is only for a first start. For a node that has lost its data, run `anabranch replace`; for \
-             more shards or partitions, `anabranch rescale`; for a new role, name only its nodes"
+             more shards or partitions, `anabranch rescale`; for a new role, name only its nodes{}",
+            replicas.unwrap_or_default()
         );
     }
     anabranch::found(protocol, &deployment, &new)?;
@@ -58,21 +64,28 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// What a running node knows against these nodes being new.
+/// What a running node knows against these nodes, or the groups of these replicas, being new.
 fn evidence_of_earlier_run(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    new: &[String],
+    new: &[NodeIndex],
 ) -> Option<String> {
     let peers = if new.is_empty() { Vec::new() } else { deployment.present_nodes() };
-    let ask =
-        |peer: NodeIndex| Control::connect_within(protocol, deployment, peer, Duration::from_secs(1))?.met();
+    let new = BTreeSet::from_iter(new.iter().map(|node| deployment.node_name(node.logical())));
+    let ask = |peer: NodeIndex| {
+        let mut control = Control::connect_within(protocol, deployment, peer, Duration::from_secs(1))?;
+        let mut met = control.met()?;
+        if peer.slot().is_some() && control.stats()?.replica.is_some_and(|status| status.epoch > 0) {
+            met.push(deployment.node_name(peer.logical()));
+        }
+        Ok(met)
+    };
     ask_all(deployment, &peers, ask).into_iter().find_map(|(peer, met)| {
         let name = deployment.node_name(peer);
         match met {
             Ok(met) => met
                 .iter()
-                .find(|node| new.contains(node))
+                .find(|node| new.contains(*node))
                 .map(|node| format!("{name} has seen {node} run before")),
             Err(QueryError::Connect(ConnectError::Refused { refusal: Refusal::Layout, .. })) => {
                 Some(format!("the node at the address of {name} runs with other numbers of nodes"))

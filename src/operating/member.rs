@@ -59,6 +59,12 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         MemberCommand::Move { .. } => vec![node],
         _ => survey.instance(node),
     };
+    if let Some(one) = all.iter().chain([&node]).find(|&&one| deployment.replicas_of(one) != [one]) {
+        return Err(usage(format!(
+            "{} has replicas, which `member` does not change\n  help: move them with `anabranch place --running`",
+            deployment.node_name(one.logical())
+        )));
+    }
     let failed = |one: NodeIndex, error, note: &str| match error {
         ChangeError::Impossible(why) => usage(format!("{why}{note}")),
         error => anyhow!("{}: {error}{note}", deployment.node_name(one)),
@@ -321,7 +327,7 @@ fn resolve(text: &str) -> Result<SocketAddr> {
 }
 
 fn in_file(deployment: &Deployment, node: NodeIndex) -> Result<SocketAddr> {
-    let found = deployment.addresses().map(|all| all[node.0 as usize]).filter(|at| at.port() != 0);
+    let found = deployment.address(node).filter(|at| at.port() != 0);
     found.ok_or_else(|| {
         let name = deployment.node_name(node);
         usage(format!(

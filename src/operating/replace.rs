@@ -1,8 +1,10 @@
 //! `anabranch replace`: allows a node that lost its durable state to restart with empty state.
 
+mod replica;
+
 use crate::Protocols;
 use crate::args::{Format, Replace};
-use crate::deployment::{load, nodes, read_file, running};
+use crate::deployment::{load, node_or_replica, read_file, running};
 use crate::exit::{Exit, Result, usage};
 use crate::operating::member::members;
 use crate::operating::platform::CLIENT_HEADING;
@@ -21,7 +23,11 @@ use std::time::{Duration, Instant};
 /// Runs the subcommand.
 pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
-    let index = nodes(&deployment, Some(&args.node))?[0];
+    let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
+    let index = node_or_replica(&reached, &args.node)?;
+    if index.slot().is_some() {
+        return replica::run(args, protocol, &reached, index);
+    }
     let position = deployment.layout().position(index).expect("an index of this layout");
     // Check that the node has durable state before telling the user to stop other nodes.
     let group = fate_of(protocol.role_infos, &deployment.layout(), index).into_iter();
@@ -35,7 +41,6 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         });
         usage(format!("{error}{}", help.unwrap_or_default()))
     })?;
-    let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
     let mut survey = Survey::take(protocol, &reached);
     let name = deployment.node_name(index);
     check_host(&args.deployment, survey.deployment(), index)?;
@@ -83,7 +88,24 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
              data directory, or first {first}. If the data directory is definitely lost, pass `--force`"
         );
     }
+    if !args.force && cannot_recover(protocol, &deployment, position.role) {
+        bail!(
+            "{name} was not replaced, because no rule of its role reads `replaced()`: it would forget what the \
+             other instances rely on, and they may diverge\n  \
+             help: start {name} with its data directory. If the protocol tolerates the loss, or you accept it, pass \
+             `--force`. A role with `replicas` survives a lost disk without such a rule"
+        );
+    }
     let (here, elsewhere) = durable_members(protocol, &deployment, position);
+    if let Some(other) =
+        here.iter().chain(&elsewhere).find(|it| deployment.roles[usize::from(it.role)].replicas > 1)
+    {
+        bail!(
+            "{name} was not replaced, because its state is consistent only with that of {}, which has replicas\n  \
+             help: start {name} with its data directory, or restore a backup of both",
+            deployment.node_name(*other)
+        );
+    }
     let elsewhere: Vec<String> =
         elsewhere.into_iter().map(|position| deployment.node_name(position)).collect();
     let intact = here.into_iter().filter(|other| *other != position && has_state(&deployment, *other));
@@ -133,6 +155,17 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
+/// Whether a role has several instances with durable state, and no rule that recovers it. Mere variables count only
+/// at a role that votes: elsewhere they are counters, such as a proposer's ballot.
+fn cannot_recover(protocol: &dyn Protocol, deployment: &Deployment, role: u16) -> bool {
+    let recovers =
+        |part: u16| protocol.whole(part) == protocol.whole(role) && protocol.role(part).reads_replaced;
+    let has_tables = protocol.logged.iter().any(|relation| relation.role == role && relation.key > 0);
+    (has_tables || protocol.role(role).has_machine || protocol.role(role).votes)
+        && deployment.roles[usize::from(role)].instances > 1
+        && !(0..protocol.roles.len() as u16).any(recovers)
+}
+
 fn without_certificate(node: &str, error: impl Display) -> anyhow::Error {
     anyhow!(
         "{node} was not replaced, because the other nodes cannot be checked: {error}\n  \
@@ -143,7 +176,7 @@ fn without_certificate(node: &str, error: impl Display) -> anyhow::Error {
 
 /// Fails if the node's data directory is evidently not on this machine.
 fn check_host(file: &Path, deployment: &Deployment, node: NodeIndex) -> Result<()> {
-    let address = deployment.addresses().map(|all| all[node.0 as usize]);
+    let address = deployment.address(node);
     // Behind address translation, a node's own host does not have its address.
     let is_remote =
         |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_err() && !deployment.data_dir.exists();

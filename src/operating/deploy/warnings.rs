@@ -29,6 +29,7 @@ pub(super) fn of(
         }));
     }
     warnings.extend(too_many_workers(protocol, deployment));
+    warnings.extend(replicas_on_one_host(deployment, target));
     let mut limits = installation.role_resources.values().chain([&installation.resources]);
     if matches!(target, None | Some(Target::Ssh)) && limits.any(|limits| *limits != Resources::default()) {
         warnings.push(
@@ -74,6 +75,7 @@ fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[
         .find(|group| first.nodes.contains(&group[0]))?;
     let is_durable = group
         .iter()
+        .filter(|&&node| deployment.replicas_of(node) == [node])
         .filter_map(|&node| layout.position(node))
         .any(|position| has_disk(protocol, deployment, position).is_ok());
     // Several instances may also be shards, which cannot restore each other.
@@ -87,10 +89,30 @@ fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[
     (is_durable && !is_replicated).then(|| {
         format!(
             "{} nodes of {} share fate and have no replica: one lost disk discards {loss}\n  \
-             help: keep their data in the replicated log, with `storage = \"log://FILE\"`",
+             help: give their roles `replicas = 3`, or keep their data in the replicated log, with \
+             `storage = \"log://FILE\"`",
             group.len(),
             first.name
         )
+    })
+}
+
+fn replicas_on_one_host(deployment: &Deployment, target: Option<Target>) -> Option<String> {
+    // Containers get other addresses.
+    if matches!(target, Some(Target::Compose | Target::Kubernetes)) {
+        return None;
+    }
+    let mut seen = BTreeMap::new();
+    let mut remote = deployment.located().into_iter().filter(|(_, at)| !at.ip().is_loopback());
+    remote.find_map(|(replica, at)| {
+        let other = seen.insert((replica.logical(), at.ip()), replica)?;
+        Some(format!(
+            "{} and {} are on one host, at {}: if that host fails, their group loses several replicas at once\n  \
+             help: run `anabranch place` with a host for each replica",
+            deployment.node_name(other),
+            deployment.node_name(replica),
+            deployment.written_address(at)
+        ))
     })
 }
 
@@ -111,9 +133,13 @@ fn shared_hosts(
         }
     };
     let mut hosts: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
+    let located = deployment.located();
     for instance in role.iter().filter(|_| names_hosts) {
-        for node in &instance.nodes {
-            hosts.entry(addresses[node.0 as usize].ip()).or_default().insert(&instance.name);
+        // A node with replicas outlives any one host.
+        for address in
+            instance.nodes.iter().filter(|node| node.slot().is_none()).filter_map(|node| located.get(node))
+        {
+            hosts.entry(address.ip()).or_default().insert(&instance.name);
         }
     }
     hosts.retain(|_, instances| instances.len() > 1);

@@ -10,7 +10,7 @@ pub struct Replace {
     /// The deployment file
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// The node to replace, such as `acceptor.1`; it must be stopped
+    /// The node or replica to replace, such as `acceptor.1` or `store.0b`; it must be stopped
     #[arg(value_name = "NODE")]
     pub node: String,
     /// Skip the check that the other nodes can restore the state, for example while one is down; and discard intact data of its group
