@@ -367,7 +367,10 @@ impl Workflows {
         let (protocol, deployment) = (self.protocol, &self.deployment);
         let ask = |node: NodeIndex| {
             let deployment = deployment.clone();
-            tokio::task::spawn_blocking(move || ask(&mut Control::connect(protocol, &deployment, node)?))
+            // Replicas move while this process runs.
+            let connect =
+                if deployment.has_replicas() { anabranch::members::connect } else { Control::connect };
+            tokio::task::spawn_blocking(move || ask(&mut connect(protocol, &deployment, node)?))
         };
         let all: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(|n| (n, ask(n))).collect();
         let (mut responses, mut unresponsive) = (Vec::new(), Vec::new());
