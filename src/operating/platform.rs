@@ -8,6 +8,7 @@ mod compose;
 mod gateway;
 mod kubernetes;
 mod manual;
+mod replicas;
 mod ssh;
 mod systemd;
 mod update;
@@ -21,7 +22,7 @@ use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::operating::conversion::Task;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, DeploymentFile, Installation, NodeProcess, Resources};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -102,7 +103,7 @@ pub(crate) fn instances(protocol: &dyn Protocol, deployment: &Deployment) -> Vec
         .collect()
 }
 
-/// The nodes that a rolling update restarts together: an instance, or with `workers` a host's process.
+/// The nodes that a rolling update restarts together: an instance, a replica, or with `workers` a host's process.
 struct Batch {
     name: String,
     nodes: Vec<NodeIndex>,
@@ -149,16 +150,18 @@ impl<'a> Site<'a> {
     ) -> Result<Site<'a>> {
         let instances = instances(protocol, deployment);
         let processes = workers::processes(protocol, deployment, file, args.target)?;
-        let batches = match deployment.workers {
-            Some(_) => {
-                processes.iter().map(|one| Batch { name: one.name.clone(), nodes: one.nodes() }).collect()
+        let mut batches =
+            Vec::from_iter(processes.iter().map(|one| Batch { name: one.name.clone(), nodes: one.nodes() }));
+        if deployment.workers.is_none() {
+            batches.retain(|one| one.nodes[0].slot().is_some());
+            let replicated = BTreeSet::from_iter(batches.iter().map(|one| one.nodes[0].logical()));
+            for one in &instances {
+                let nodes =
+                    Vec::from_iter(one.nodes.iter().copied().filter(|node| !replicated.contains(node)));
+                batches.extend((!nodes.is_empty()).then(|| Batch { name: one.name.clone(), nodes }));
             }
-            None => instances
-                .iter()
-                .map(|one| Batch { name: one.name.clone(), nodes: one.nodes.clone() })
-                .collect(),
-        };
-        Ok(Site {
+        }
+        let site = Site {
             args,
             protocol,
             deployment,
@@ -169,7 +172,11 @@ impl<'a> Site<'a> {
             processes,
             batches,
             is_rescale: false,
-        })
+        };
+        if !args.stop {
+            site.check_replicas()?;
+        }
+        Ok(site)
     }
 
     fn name(&self) -> String {
@@ -180,7 +187,7 @@ impl<'a> Site<'a> {
     }
 
     fn nodes(&self) -> Vec<NodeIndex> {
-        (0..self.deployment.layout().nodes()).map(NodeIndex).collect()
+        self.deployment.nodes()
     }
 
     fn node_names(&self, nodes: &[NodeIndex]) -> Vec<String> {
@@ -201,7 +208,7 @@ impl<'a> Site<'a> {
                 addresses.extend(nodes.iter().map(|&node| (node, format!("{host}:{port}"))));
             }
         }
-        addresses.into_values().collect()
+        self.nodes().iter().filter_map(|node| addresses.remove(node)).collect()
     }
 
     /// The names of those of `nodes` that need `init`, as words of a command.
@@ -221,9 +228,7 @@ impl<'a> Site<'a> {
 
     /// The limits of a process. With `workers`, no role has limits of its own.
     fn resources_of(&self, process: &NodeProcess) -> Resources {
-        self.resources(
-            self.deployment.layout().position(process.workers[0][0]).expect("a node of the layout").role,
-        )
+        self.resources(self.deployment.position(process.workers[0][0]).expect("a node of the layout").role)
     }
 
     fn hosts(&self) -> Result<Vec<Host>> {
@@ -330,6 +335,9 @@ impl<'a> Site<'a> {
             ("program", &program),
             ("protocol", &self.deployment.protocol),
             ("check_placement", self.if_workers("\n    check_placement")),
+            // With replicas, `replicas.sh.in` defines `wait_ready`, and passes its own options to `status`.
+            ("wait_ready", self.if_replicas("status", "wait_ready")),
+            ("wait", self.if_replicas(r#""$@""#, r#"--wait "${WAIT:-300}s""#)),
         ];
         let mut pieces = template.split('{');
         let mut text = pieces.next().unwrap_or_default().to_string();

@@ -146,7 +146,7 @@ impl Bundle {
 
     /// The certificates and secrets that `nodes` need: their paths in the bundle, and on this machine.
     pub fn certificates(&self, site: &Site<'_>, nodes: &[NodeIndex]) -> Vec<(String, PathBuf)> {
-        self.certificates_of(site.node_names(nodes))
+        self.certificates_of(site.certificate_holders(nodes))
     }
 
     fn certificates_of(&self, holders: Vec<String>) -> Vec<(String, PathBuf)> {
@@ -229,7 +229,7 @@ pub(super) fn set_addresses(
     mut addresses: impl Iterator<Item = String>,
 ) {
     for role in &site.deployment.roles {
-        file.set_addresses(&role.name, addresses.by_ref().take((role.instances * role.partitions) as usize));
+        file.set_role_addresses(role, addresses.by_ref().take(role.size()));
     }
 }
 

@@ -41,6 +41,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     let (tag, revision) = site.put_image(&bundle)?;
     let (image, stamp) = (yaml_string(&tag), update::stamp(site));
     let mut text = site.fill(include_str!("compose.head.yaml"), &[("subnet", &subnet)]);
+    let port_of = BTreeMap::from_iter(site.nodes().into_iter().zip(ports.iter().copied()));
     for (index, (process, host)) in site.processes.iter().zip(&hosts).enumerate() {
         // Parallel builds of one tag fail.
         let source = if index == 0 { BUILD } else { "pull_policy: never" };
@@ -48,7 +49,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         if !ports.is_empty() {
             more += "\n    ports:";
             let port = |(nodes, port): (&Vec<NodeIndex>, u32)| {
-                format!("\n      - \"{}:{port}\"", ports[nodes[0].0 as usize])
+                format!("\n      - \"{}:{port}\"", port_of[&nodes[0]])
             };
             more.extend(process.workers.iter().zip(u32::from(PORT)..).map(port));
         }
@@ -132,7 +133,9 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     steps.extend(bundle.gateway.is_some().then(gateway));
     let places = site.fill(include_str!("compose.workers.sh.in"), &values);
     let check = site.placement_check(&places, |process| format!("{}_{process}", site.name()));
-    update::put_script(site, &bundle, &(site.fill(include_str!("compose.sh.in"), &values) + &check), &steps)?;
+    let wait = site.if_replicas(include_str!("replicas.sh.in"), "");
+    let functions = site.fill(include_str!("compose.sh.in"), &values) + &check + wait;
+    update::put_script(site, &bundle, &functions, &steps)?;
     Ok(tag)
 }
 

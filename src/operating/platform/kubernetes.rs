@@ -9,7 +9,7 @@ use anabranch::deploy::{NodeProcess, Resources};
 /// A StatefulSet with a longer name gets no pods: the name of its revision would not fit a label.
 const MAX_SET_NAME: usize = 52;
 
-/// Keeps the pods of hosts on different machines, since the placement of nodes assumes that hosts fail independently.
+/// Keeps the pods of all hosts, or those of a group's replicas, on different machines, so that they fail independently.
 const AFFINITY: &str = "      affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -22,10 +22,12 @@ const AFFINITY: &str = "      affinity:
 ";
 
 /// A StatefulSet: nodes whose names differ only in the final number. These are the nodes of a role, or of one instance
-/// if the role is partitioned. With `workers`, a set has only the pod of one host.
+/// if the role is partitioned. With `workers`, a set has only the pod of one host. So does that of a replica, because
+/// member slots may have gaps.
 struct Set<'a> {
-    /// The name of the disruption budget: one for an original role with its parts, or one for all hosts.
+    /// The name of the disruption budget: one for an original role with its parts, for a group, or for all hosts.
     budget: String,
+    is_replica: bool,
     resources: Resources,
     prefix: String,
     name: String,
@@ -58,14 +60,15 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         text += &site.fill(include_str!("kubernetes.node.yaml"), &[("host", pod), ("ports", &ports)]);
     }
     text += &site.fill(site.if_workers(include_str!("kubernetes.workers.yaml")), &[("guard", &guard(site))]);
-    for budget in budgets(site) {
+    for budget in budgets(site, &sets) {
         let family = Vec::from_iter(sets.iter().filter(|set| set.budget == budget));
         let names = Vec::from_iter(family.iter().map(|set| &*set.name)).join(", ");
         text +=
             &site.fill(include_str!("kubernetes.budget.yaml"), &[("budget", &budget), ("family", &names)]);
+        let affinity = if family[0].is_replica { AFFINITY } else { site.if_workers(AFFINITY) };
         let common = [
             ("family", &*names),
-            ("affinity", &site.fill(site.if_workers(AFFINITY), &[("family", &names)])),
+            ("affinity", &site.fill(affinity, &[("family", &names)])),
             ("image", &yaml_string(&image)),
             ("revision", &revision),
             ("stamp", &update::stamp(site)),
@@ -106,8 +109,10 @@ fn resources(
 }
 
 /// The names of all disruption budgets.
-fn budgets(site: &Site<'_>) -> Vec<String> {
+fn budgets(site: &Site<'_>, sets: &[Set<'_>]) -> Vec<String> {
     let mut all = Vec::from_iter(site.instances.iter().map(|instance| budget(site, instance.role)));
+    all.retain(|budget| sets.iter().any(|set| set.budget == *budget));
+    all.extend(sets.iter().filter(|set| set.is_replica).map(|set| set.budget.clone()));
     all.dedup();
     all
 }
@@ -119,7 +124,19 @@ fn budget(site: &Site<'_>, role: u16) -> String {
 
 /// The pod of the process with this name.
 pub(super) fn pod(site: &Site<'_>, process: &str) -> String {
-    object(site, process) + site.if_workers("-0")
+    match group_and_set(site, process) {
+        Some((_, set)) => set + "-0",
+        None => object(site, process) + site.if_workers("-0"),
+    }
+}
+
+/// If a process is a replica: the names of its group and of its set. The member slot is a number, so that the script of
+/// a file without `replicas` also finds the claim, and refuses its data.
+fn group_and_set(site: &Site<'_>, process: &str) -> Option<(String, String)> {
+    let node = site.deployment.find(process)?;
+    let (slot, at) = (node.slot()?, site.deployment.position(node)?);
+    let group = format!("{}-{}-{}", role_object(site, at.role), at.instance, at.partition);
+    Some((group.clone(), format!("{group}-{slot}")))
 }
 
 /// The name of the claim in `kubernetes.workers.yaml`. It looks like that of a node, but none has three numbers.
@@ -139,25 +156,22 @@ fn role_object(site: &Site<'_>, role: u16) -> String {
 fn sets<'s>(site: &'s Site<'_>) -> Result<Vec<Set<'s>>> {
     // Without `workers`, the name of a process ends in the number of its pod.
     let prefix = |process: &NodeProcess| match process.name.rsplit_once('.') {
-        Some((prefix, _)) => prefix.to_string(),
-        None => process.name.clone(),
+        Some((prefix, _)) if process.workers[0][0].slot().is_none() => prefix.to_string(),
+        _ => process.name.clone(),
     };
-    let (layout, mut sets) = (site.deployment.layout(), Vec::new());
+    let mut sets = Vec::new();
     for pods in site.processes.chunk_by(|one, other| prefix(one) == prefix(other)) {
-        let role = layout.position(pods[0].workers[0][0]).expect("a node of the layout").role;
+        let role = site.deployment.position(pods[0].workers[0][0]).expect("a node of the layout").role;
         let whole = site.protocol.role_infos[usize::from(role)].whole.unwrap_or(role);
+        let replica = group_and_set(site, &pods[0].name);
+        let is_replica = replica.is_some();
         let rolls = !site.has_workers()
+            && !is_replica
             && site.deployment.roles[usize::from(role)].spare == 0
             && site.instances.iter().any(|one| one.role == whole && one.nodes.len() == 1);
         let (prefix, resources) = (prefix(&pods[0]), site.resources(role));
-        sets.push(Set {
-            budget: budget(site, whole),
-            resources,
-            name: object(site, &prefix),
-            prefix,
-            pods,
-            rolls,
-        });
+        let (budget, name) = replica.unwrap_or_else(|| (budget(site, whole), object(site, &prefix)));
+        sets.push(Set { budget, is_replica, resources, name, prefix, pods, rolls });
     }
     match sets.iter().find(|set| set.name.len() > MAX_SET_NAME) {
         Some(set) => Err(usage(format!(
@@ -189,7 +203,8 @@ fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set<'_>, common: &[(&str
         volumes +=
             &format!("\n{0:8}- name: tls\n{0:10}secret:\n{0:12}secretName: {name}-tls\n{0:12}items:", "");
         for (pod, process) in set.pods.iter().enumerate() {
-            let keys = ["authority".to_string()].into_iter().chain(site.node_names(&process.nodes()));
+            let keys =
+                ["authority".to_string()].into_iter().chain(site.certificate_holders(&process.nodes()));
             volumes.extend(keys.map(|key| item(14, &key, &format!("pod-{pod}"))));
         }
     }
@@ -197,8 +212,11 @@ fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set<'_>, common: &[(&str
     let strategy =
         if set.rolls { "" } else { "\n  updateStrategy:\n    type: OnDelete\n    rollingUpdate: null" };
     let (size, workers) = (set.pods.len().to_string(), site.has_workers().then(|| set.pods[0].workers.len()));
-    let argument =
-        if site.has_workers() { pod(site, &set.prefix) } else { format!("{}.$(NUMBER)", set.prefix) };
+    let argument = match site.has_workers() {
+        true => pod(site, &set.prefix),
+        false if set.is_replica => set.prefix.clone(),
+        false => format!("{}.$(NUMBER)", set.prefix),
+    };
     let own = [
         ("set", &*set.name),
         ("size", &size),
@@ -239,8 +257,10 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set<'_>]) -> Result<Stri
     let roles =
         site.protocol.roles.join("|").replace('_', "-").to_lowercase() + site.if_workers("|host-[a-z0-9-]+");
     let skip = format!("/{}$/d; ", guard(site));
+    let wait_for_all = r#"kubectl wait --for=condition=Ready --timeout="${WAIT:-300}s" pod"#;
     let values = [
         ("secrets", &*secrets),
+        ("wait_for", site.if_replicas("wait_for_members", wait_for_all)),
         ("roles", &roles),
         ("skip", site.if_workers(&skip)),
         (
@@ -250,7 +270,7 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set<'_>]) -> Result<Stri
         ("pods", &pods_of(&present.concat())),
         ("spare", &pods_of(&spare.concat())),
         ("rolling", &names(&|set| set.rolls)),
-        ("parts", &names(&|set| set.name != set.budget && !site.has_workers())),
+        ("parts", &names(&|set| set.name != set.budget && !set.is_replica && !site.has_workers())),
     ];
     let step = |batch: &Batch| {
         let has_batch = |set: &&Set<'_>| set.pods.iter().any(|pod| pod.workers[0] == batch.nodes);
@@ -263,6 +283,7 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set<'_>]) -> Result<Stri
     steps.dedup();
     let places = site.fill(include_str!("kubernetes.workers.sh.in"), &[]);
     let check = site.placement_check(&places, |process| format!("data-{}", pod(site, process)));
-    let functions = site.fill(include_str!("kubernetes.sh.in"), &values) + &check;
+    let wait = site.fill(site.if_replicas(include_str!("kubernetes.replicas.sh.in"), ""), &[]);
+    let functions = site.fill(include_str!("kubernetes.sh.in"), &values) + &check + &wait;
     update::put_script(site, bundle, &functions, &steps).map(|()| functions)
 }

@@ -2,7 +2,7 @@
 //!
 //! Serving instances are restarted one at a time, with all their parts, each once the previous one is ready again. The
 //! same command therefore performs a rolling update to a new program or deployment file. It stops at the first instance
-//! that fails to become ready. With `workers`, hosts take the place of instances.
+//! that fails to become ready. With `workers`, hosts take the place of instances. Otherwise, each replica restarts alone.
 
 mod moved;
 mod remote;
@@ -15,6 +15,7 @@ use super::{Batch, Site, update};
 use crate::exit::{Result, describe, usage};
 use anabranch::control::Control;
 use anabranch::core::node::NodeIndex;
+use anabranch::core::replica::Slots;
 use anabranch::metrics::NodeStats;
 use anyhow::{anyhow, bail};
 use remote::Remote;
@@ -79,16 +80,22 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
         |node: &NodeIndex| site.instances.iter().any(|one| one.nodes.contains(node) && is_whole(&one.nodes));
     let is_awaited = |node: &NodeIndex| !site.deployment.is_spare(*node) || has_joined(node);
     for step in [&down[..]].into_iter().chain(up.chunks(1)) {
+        let mut serving = step.iter().copied().filter(serves).flat_map(|one| &one.nodes);
+        serving.try_for_each(|&node| check_group(site, node))?;
         let stopped: Vec<_> = hosts.iter_mut().map(|host| host.stop(step)).collect::<Result<_>>()?;
         let started = Instant::now();
         for (host, batches) in hosts.iter().zip(&stopped) {
             host.start(batches)?;
         }
         for (remote, batches) in hosts.iter().zip(&stopped) {
-            let nodes: Vec<NodeIndex> =
+            let mut nodes: Vec<NodeIndex> =
                 batches.iter().flat_map(|one| remote.host.nodes_of(one)).filter(is_awaited).collect();
+            wait(site, remote, &nodes, started)?;
+            for node in nodes.extract_if(.., |node| !is_member(site, *node)) {
+                let (host, name) = (&remote.host.name, site.deployment.node_name(node));
+                println!("{host}: {name} is not a voting member; `anabranch place --running` adds it");
+            }
             if !nodes.is_empty() {
-                wait(site, remote, &nodes, started)?;
                 println!("{}: {} ready", remote.host.name, site.node_names(&nodes).join(", "));
             }
         }
@@ -101,12 +108,13 @@ fn chosen<'a>(site: &'a Site<'a>) -> Result<Vec<&'a Batch>> {
     let mut nodes = Vec::new();
     for name in &site.args.nodes {
         let batch = site.batches.iter().find(|one| one.name == *name).map(|one| &one.nodes);
-        match batch.or(site.instances.iter().find(|one| one.name == *name).map(|one| &one.nodes)) {
+        match site.instances.iter().find(|one| one.name == *name).map(|one| &one.nodes).or(batch) {
             Some(named) => nodes.extend(named),
             None => nodes.extend(crate::deployment::nodes(site.deployment, Some(name))?),
         }
     }
-    let is_chosen = |one: &&Batch| nodes.is_empty() || one.nodes.iter().any(|node| nodes.contains(node));
+    let is_named = |node: &NodeIndex| nodes.contains(node) || nodes.contains(&node.logical());
+    let is_chosen = |one: &&Batch| nodes.is_empty() || one.nodes.iter().any(is_named);
     Ok(site.batches.iter().filter(is_chosen).collect())
 }
 
@@ -191,12 +199,37 @@ fn is_ready(site: &Site<'_>, node: NodeIndex) -> bool {
     stats(site, node).is_some_and(|stats| stats.ready)
 }
 
+/// The voting members of a replica's group, if one of its replicas is ready.
+fn voters(site: &Site<'_>, replica: NodeIndex) -> Option<Slots> {
+    replica.slot()?;
+    let status = |other| stats(site, other).filter(|stats| stats.ready)?.replica;
+    let mut all = site.deployment.replicas_of(replica).into_iter().filter_map(status);
+    all.find(|status| status.is_healthy).map(|status| status.voting)
+}
+
+/// False for a replica that waits to be added to its group, or has been removed. It does not become ready.
+fn is_member(site: &Site<'_>, node: NodeIndex) -> bool {
+    voters(site, node).zip(node.slot()).is_none_or(|(voters, slot)| voters.contains(slot))
+}
+
+/// Fails if `node` is a replica, and another voting member of its group is down or is not in the deployment file.
+fn check_group(site: &Site<'_>, node: NodeIndex) -> Result<()> {
+    let mut group = voters(site, node).unwrap_or_default().iter().map(|slot| node.replica(slot));
+    let Some(other) = group.find(|&other| other != node && !is_ready(site, other)) else { return Ok(()) };
+    let [node, other] = [node, other].map(|replica| site.deployment.node_name(replica));
+    bail!(
+        "{node} was not restarted, because {other} votes in its group and is not ready\n  \
+         help: repair {other}, or if it is no longer in `addresses`, run `anabranch place --running`. Then deploy again"
+    )
+}
+
 fn wait(site: &Site<'_>, remote: &Remote<'_>, nodes: &[NodeIndex], started: Instant) -> Result<()> {
     // An older process at the node's address belongs to another installation.
     let is_ours =
         |stats: NodeStats| stats.ready && u128::from(stats.uptime_ms) <= started.elapsed().as_millis();
     let until = Instant::now() + READY_TIMEOUT;
-    while let Some(&node) = nodes.iter().find(|&&node| !stats(site, node).is_some_and(is_ours)) {
+    let is_late = |node: &NodeIndex| !stats(site, *node).is_some_and(is_ours) && is_member(site, *node);
+    while let Some(node) = nodes.iter().copied().find(is_late) {
         if Instant::now() > until {
             bail!(
                 "{} on {} is not ready after {} s, so no further {} was restarted\n  \

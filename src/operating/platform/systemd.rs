@@ -69,10 +69,12 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     site.put("install.sh", &install)?;
     let by_hand = hosts.iter().filter(|_| !site.is_rescale);
     site.print_instructions(&format!("by hand: as root, from a copy of {},", site.out().display()));
+    let when =
+        site.if_replicas("only at the first installation, never on an added host", "only the first time");
     for host in by_hand {
         let init = Some(site.founders(&host.nodes)).filter(|nodes| !nodes.is_empty());
         let init = init.map(|nodes| {
-            format!("\n  {path} init /etc/anabranch/{name}/deployment.toml {nodes}    # only the first time")
+            format!("\n  {path} init /etc/anabranch/{name}/deployment.toml {nodes}    # {when}")
         });
         println!(
             "on {}:\n  sh install.sh {}{}\n  systemctl enable --now {}",
@@ -125,9 +127,11 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         steps.push(("the gateway".into(), ["enable", "restart"].map(command).into()));
     }
     let written = site.deployment.roles.iter().flat_map(|role| hosts_of(&site.source, &role.name));
-    let written = Vec::from_iter(BTreeSet::from_iter(written)).join(" ");
+    // The script would take an empty member slot for a host.
+    let written = Vec::from_iter(BTreeSet::from_iter(written)).join(" ") + site.if_replicas(" -", "");
     let places = site.fill(include_str!("systemd.workers.sh.in"), &[("written", &written)]);
-    let functions =
-        site.fill(include_str!("systemd.sh.in"), &values) + &site.placement_check(&places, str::to_string);
+    let functions = site.fill(include_str!("systemd.sh.in"), &values)
+        + &site.placement_check(&places, str::to_string)
+        + site.if_replicas(include_str!("replicas.sh.in"), "");
     update::put_script(site, &bundle, &functions, &steps).map(|()| functions)
 }

@@ -29,6 +29,13 @@ pub(super) fn stamp(site: &Site<'_>) -> String {
         .subnet
         .iter()
         .for_each(|(first, bits)| agreed.word(u64::from(first.to_bits()) << 8 | u64::from(*bits)));
+    if deployment.has_replicas() {
+        deployment.roles.iter().for_each(|role| agreed.word((role.replicas > 1).into()));
+        // The containers and their addresses follow from the member slots.
+        if workers::has_containers(site.args.target) {
+            deployment.groups().iter().for_each(|slots| agreed.word(slots.0.into()));
+        }
+    }
     if site.has_workers() {
         agreed.word(StableHasher::of_text(0, "workers"));
         // The addresses of containers follow from the placement.
@@ -63,7 +70,8 @@ pub(super) fn put_script(
     let commands: String = steps.iter().map(step).collect();
     let certificates =
         Vec::from_iter(bundle.certificates(site, &site.nodes()).into_iter().map(|(file, _)| file)).join(" ");
-    let (batch, parts) = if site.has_workers() { ("host", "nodes") } else { ("instance", "parts") };
+    let single = site.if_replicas("replica or instance", "instance");
+    let (batch, parts) = if site.has_workers() { ("host", "nodes") } else { (single, "parts") };
     let values = [
         ("batch", batch),
         ("parts", parts),

@@ -49,8 +49,9 @@ pub(super) fn processes(
     if target == Some(Target::Systemd) && file.get(&["gateway"]).is_some() {
         taken.insert("gateway".to_string(), "[gateway]");
     }
+    let hosts = BTreeMap::from_iter(deployment.nodes().into_iter().zip(written));
     for process in &mut processes {
-        let host = written.get(process.nodes()[0].0 as usize).copied().unwrap_or("local");
+        let host = hosts.get(&process.nodes()[0]).copied().unwrap_or("local");
         let label = host.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         process.name = match has_containers(target) {
             true => format!("host-{label}").trim_end_matches('-').to_string(),
@@ -79,10 +80,10 @@ impl Site<'_> {
     /// The names of those of `nodes` that cannot start without their data directories.
     pub(super) fn with_disks(&self, nodes: &[NodeIndex]) -> Vec<String> {
         let layout = self.deployment.layout();
-        let positions = nodes.iter().filter_map(|&node| layout.position(node));
-        let durable =
-            positions.filter(|&position| has_disk(self.protocol, self.deployment, position).is_ok());
-        durable.map(|position| self.deployment.node_name(position)).collect()
+        let is_durable = |position| has_disk(self.protocol, self.deployment, position).is_ok();
+        let needs_disk =
+            |node: &NodeIndex| node.slot().is_some() || layout.position(*node).is_some_and(is_durable);
+        nodes.iter().copied().filter(needs_disk).map(|node| self.deployment.node_name(node)).collect()
     }
 
     /// With `workers`, the shell function `check_placement`, after the target's `functions` that it calls. `place`

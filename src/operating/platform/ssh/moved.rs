@@ -38,7 +38,8 @@ pub(super) fn check(site: &Site<'_>, hosts: &[Remote<'_>]) -> Result<()> {
         if remote.runs_anything()? {
             bail!(
                 "{name} is no longer in `addresses`, but still runs nodes, so no node was stopped\n  \
-                 help: run `anabranch rescale OLD.toml --to NEW.toml --target ssh`, or first `deploy --stop` with the old file"
+                 help: run `anabranch rescale OLD.toml --to NEW.toml --target ssh`, or first `deploy --stop` with the old file{}",
+                site.if_replicas(" and that host's name, once `place --running` has moved its replicas", "")
             );
         }
         held.insert(name, remote.data_directories()?);
