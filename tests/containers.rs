@@ -28,9 +28,10 @@ use std::process::ExitCode;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-const TESTS: [(&str, fn()); 4] = [
+const TESTS: [(&str, fn()); 5] = [
     ("compose::two_pc", compose::two_pc),
     ("compose::multi_paxos", compose::multi_paxos),
+    ("compose::replicas", compose::replicas),
     ("hosts::ssh", hosts::ssh),
     ("hosts::systemd", hosts::systemd),
 ];

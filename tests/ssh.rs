@@ -218,4 +218,26 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     printed(&hosts.deploy(&["--stop"]));
     assert!(!old.wait().expect("sleep exits").success(), "`--stop` has not stopped it");
     assert!(TcpStream::connect((other, 7000)).is_err(), "its node still runs");
+
+    // Replicas that are new to an installation are started, but neither founded nor awaited.
+    let replicated = |count: usize| {
+        let all = Vec::from_iter((0..count).map(|slot| format!("{}:710{slot}", HOSTS[slot % 2])));
+        let addresses = if count == 1 { format!("{all:?}") } else { format!("[{all:?}]") };
+        let text = format!(
+            "protocol = 'two_pc'\ninstallation = 'replicated'\ntls = 'tls'\nparams.patience = '1min'\n\
+             roles.coordinator = {{ instances = 1, replicas = {count}, addresses = {addresses} }}\n\
+             roles.participant = {{ instances = 1, addresses = ['{other}:7000'] }}\n"
+        );
+        std::fs::write(&file, text).expect("a deployment file");
+        hosts.deploy(&[])
+    };
+    printed(&replicated(3));
+    let grown = printed(&replicated(5));
+    assert!(
+        grown.contains("0d is not a voting member") && grown.contains(": coordinator.0c ready"),
+        "{grown}"
+    );
+    assert_eq!(commit("pay by replicas"), "committed = true\n");
+    let error = String::from_utf8(replicated(1).stderr).expect("text");
+    assert!(error.contains("anabranch rescale") && error.contains("no node was stopped"), "{error}");
 }

@@ -247,3 +247,52 @@ fn with_workers_a_host_is_one_unit_container_or_pod() {
         );
     }
 }
+
+#[test]
+fn each_replica_has_a_host_of_its_own_and_restarts_alone() {
+    let dir = Workdir::new();
+    let file = "protocol = 'two_pc'\ninstallation = 'shop'\ntls = 'tls'
+        roles.coordinator = { instances = 1, replicas = 3, addresses = [['192.0.2.1:1', '192.0.2.2:1', '-', '192.0.2.3:1']] }
+        roles.participant = { instances = 1, addresses = ['192.0.2.4:1'] }";
+    dir.write("r.toml", file);
+    dir.write("w.toml", &format!("workers = 1\n{file}"));
+    dir.write("near.toml", &file.replace("192.0.2.3:1", "192.0.2.2:2"));
+    dir.run(
+        "anabranch certify r.toml; for f in r w; do for t in systemd compose kubernetes; do
+            anabranch deploy $f.toml --target $t --out $f/$t; sh -n $f/$t/update.sh
+        done; done",
+    );
+    for (file, text, count) in [
+        ("r/compose/deployment.toml", r#":7000", "-", "10.84."#, 1),
+        ("r/compose/client.toml", r#""-", "127.0.0.1:"#, 1),
+        ("r/compose/compose.yaml", "- coordinator.0d:/data\n", 1),
+        ("r/compose/compose.yaml", "./tls/coordinator.0.pem", 3),
+        ("w/compose/compose.yaml", "./tls/coordinator.0.pem", 4),
+        ("r/systemd/update.sh", "on 192.0.2.3 systemctl enable --now shop@coordinator.0d\nwait_ready", 1),
+        ("r/systemd/update.sh", "run_on 192.0.2.3 init deployment.toml coordinator.0d\n", 1),
+        ("r/kubernetes/kubernetes.yaml", "podAntiAffinity", 3),
+        ("r/kubernetes/kubernetes.yaml", "PodDisruptionBudget\nmetadata:\n  name: shop-coordinator-0-0\n", 1),
+        ("r/kubernetes/update.sh", "\nrecreate shop-coordinator-0-0-3-0\nwait_ready", 1),
+    ] {
+        assert_eq!(dir.read(file).matches(text).count(), count, "{text} in {}", dir.read(file));
+    }
+    dir.fails(
+        "anabranch deploy near.toml --target systemd --out out",
+        "0b and coordinator.0d are on one host",
+    );
+
+    // In this stub, coordinator.0d is down, and the others report the voting members as a bit mask.
+    dir.write(
+        "bin/docker",
+        "#!/bin/sh\ncase $* in *json) cat ../../status ;; compose*) echo \"$@\" ;; esac\n",
+    );
+    let update = |voting: u8| {
+        let stats = format!(r#""stats":{{"ready":true,"alarms":[],"replica":{{"voting":{voting}}}}}"#);
+        let up = ["a", "b"].map(|slot| format!("{{\"node\":\"coordinator.0{slot}\",{stats}}}\n"));
+        dir.write("status", &(up.concat() + r#"{"node":"coordinator.0d","stats":null}"#));
+        "chmod +x bin/*; WAIT=0 sh r/compose/update.sh rolling"
+    };
+    assert!(dir.run(update(0b0011)).contains("compose stop coordinator.0d\n"));
+    dir.fails(update(0b1011), "Some nodes are not ready");
+    dir.fails(update(0b0111), "coordinator.0c still votes");
+}

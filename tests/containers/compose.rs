@@ -343,3 +343,58 @@ pub fn multi_paxos() {
     });
     checks::check_commands(operations, project.case.gateways[1]);
 }
+
+/// Each role has one instance, so only its replicas keep the acknowledged writes.
+pub fn replicas() {
+    const ROLES: [&str; 3] = ["proposer", "acceptor", "replica"];
+    let workload: Workload = checks::commands;
+    let gateways = ["127.0.0.1:9184", "127.0.0.1:9185"];
+    let role = |(role, port): (&&str, u16)| {
+        let addresses = [0, 1, 2].map(|slot| format!("127.0.0.1{slot}:{port}"));
+        format!("roles.{role} = {{ instances = 1, replicas = 3, addresses = [{addresses:?}] }}\n")
+    };
+    let roles = String::from_iter(ROLES.iter().zip(7000..).map(role));
+    let file: Table = format!("protocol = 'multi_paxos'\n{roles}").parse().unwrap();
+    for params in [["keep = 10000", "keep = 5000"], ["keep = 10000\nworkers = 3", "keep = 5000\nworkers = 3"]]
+    {
+        let case = Case { original: "multi_paxos", suffix: "", instances: &[], params, workload, gateways };
+        let name = "anabranch-test-replicas".to_string();
+        let mut project = Project { dir: prepare("replicas"), name, case, gateway: None };
+        let update = "./program deploy d.toml --target compose --out out; sh out/update.sh";
+        project.remove();
+        project.write("d", "program", &file, params[0]);
+        project.run(&format!("printf {TOKEN} >token; {update}"));
+        project.start_gateway("program", "out");
+        let load = Load::start(&gateways, workload);
+        for role in ROLES {
+            load.is_served();
+            let status = project.run("./program status out/client.toml --wait 2min --format json");
+            let rows = status.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+            let mut group = rows.filter(|row| row["node"].as_str().unwrap().starts_with(role));
+            let slot = group.find_map(|row| row["stats"]["replica"]["primary"].as_u64()).unwrap();
+            let service = match params[0].contains("workers") {
+                true => format!("host-127-0-0-1{slot}"),
+                false => format!("{role}.0{}", char::from(b'a' + slot as u8)),
+            };
+            project.run(&format!("cd out; docker compose kill {service}"));
+            load.is_served();
+            project.run(&format!("cd out; docker compose start {service}"));
+        }
+        project.write("d", "program", &file, params[1]);
+        assert!(project.run(update).contains("\nupdating the gateway"), "the update is not a rolling one");
+        load.is_served();
+        checks::check_commands(load.finish(), gateways[1]);
+        let single = String::from_iter(ROLES.map(|role| format!("roles.{role}.instances = 1\n")));
+        project.write(
+            "d",
+            "program",
+            &format!("protocol = 'multi_paxos'\n{single}").parse().unwrap(),
+            params[1],
+        );
+        let printed = sh(&project.shell(update)).unwrap_err();
+        assert!(
+            printed.contains("anabranch rescale") && printed.contains("no node was stopped"),
+            "{printed}"
+        );
+    }
+}
