@@ -18,6 +18,7 @@ mod new;
 mod pinned;
 mod place;
 mod releases;
+mod replicas;
 mod rewritten;
 mod scale;
 mod sharded;
