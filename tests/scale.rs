@@ -127,6 +127,19 @@ fn new_nodes_join_the_workers_of_the_original() {
 }
 
 #[test]
+fn replicas_are_kept_and_count_as_nodes() {
+    let dir = Dir::with_crate("replicas");
+    let role = "instances = 1\nreplicas = 3\naddresses = [['a:70', '-', 'b:70', 'c:70']]";
+    dir.write("deployment.toml", &format!("protocol = 'store'\n[roles.server]\n{role}\n"));
+    dir.run("rewrite src/lib.rs --auto --nodes 2 --check none").is(2, "already needs 3 nodes");
+    dir.run("rewrite src/lib.rs --auto --nodes 8 --check none --out out").is(0, "plan for 6 nodes");
+    let written: toml::Table = dir.read("out/store_scaled.toml").parse().unwrap();
+    assert_eq!(written["roles"]["server"]["replicas"].as_integer(), Some(3));
+    let addresses = vec![vec!["a:70", "-", "b:70", "c:70"], vec!["a:71", "-", "b:72", "c:73"]];
+    assert_eq!(written["roles"]["server"]["addresses"], toml::Value::from(addresses));
+}
+
+#[test]
 fn without_a_number_of_nodes_there_are_three_partitions() {
     let dir = Dir::with_crate("three");
     dir.run("rewrite src/lib.rs --auto --check none --out out").is(0, "partitions = 3");

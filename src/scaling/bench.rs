@@ -183,6 +183,8 @@ fn start(
             1 => format!("{} {}", r.instances, r.name),
             n => format!("{} {} of {n} partitions", r.instances, r.name),
         })
+        .zip(&deployment.roles)
+        .map(|(size, r)| if r.replicas > 1 { format!("{size} with {} replicas", r.replicas) } else { size })
         .collect();
     eprintln!("{}: {}, durability {:?}", protocol.name, sizes.join(", "), deployment.durability);
     if let (None, None, Some(first)) = (file, &args.request, protocol.requests.first()) {
@@ -242,6 +244,15 @@ fn deployments(
                     Some("speculative") => Durability::Speculative,
                     _ => deployment.durability,
                 };
+                // A scaled protocol without a file is replicated like the original.
+                if let Some(base) = out.first().filter(|base| base.has_replicas()) {
+                    let of =
+                        |role: u16| base.roles.iter().find(|r| r.name == protocol.roles[usize::from(role)]);
+                    for (number, role) in (0..).zip(&mut deployment.roles) {
+                        role.replicas = of(number).or(of(protocol.whole(number))).map_or(1, |r| r.replicas);
+                    }
+                    deployment.durability = Durability::GroupCommit;
+                }
                 deployment
             }
         };
@@ -380,7 +391,7 @@ fn load(args: &Bench, running: &mut [Deployed]) -> Result<Report> {
 /// Says where a running deployment has durable rows or commands, or may have.
 fn stored_data(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
     let (layout, logged) = (deployment.layout(), protocol.logged.clone());
-    deployment.present_nodes().into_iter().find_map(|node| {
+    deployment.present_nodes().into_iter().map(|node| node.logical()).find_map(|node| {
         let role = layout.position(node)?.role;
         // Variables have a row from the start.
         let is_machine = |name: &str| protocol.machines.iter().any(|m| (m.role, m.name) == (role, name));

@@ -303,7 +303,7 @@ fn keep(
         plan.roles.entry(role.clone()).or_default().instances = Some(*instances);
     }
     let derivation = original.derive(&plan).map_err(|error| with_help(error, help))?;
-    let nodes = measure::nodes(&derivation, &plan);
+    let nodes = measure::nodes(&derivation, &plan, sizes);
     if nodes > budget {
         return Err(usage(format!("the plan in {} needs {nodes} nodes\n  help: {help}", args.out.display())));
     }

@@ -5,7 +5,7 @@ use super::{Recorder, Target, Workload};
 use anabranch::client::{LoadClient, LoadOptions};
 use anabranch::control::{Control, QueryError};
 use anabranch::core::data::Schema;
-use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::node::Protocol;
 use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions};
@@ -36,6 +36,7 @@ pub struct Deployed {
     protocol: Arc<dyn Protocol>,
     deployment: Deployment,
     pub(crate) workload: Workload,
+    /// In the order of [`Deployment::nodes`], so with each replica.
     nodes: Vec<(NodeProcess, Control)>,
     /// The threads that run nodes, each with the indices of its nodes in `nodes`.
     workers: Vec<(NodeProcess, Vec<usize>)>,
@@ -97,11 +98,13 @@ impl Deployed {
             let mut control = Control::connect(protocol.as_ref(), &deployment, node)?;
             control.stats().map(|stats| (stats, control))
         };
-        let answers: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(ask).collect();
+        let answers: Vec<_> = deployment.nodes().into_iter().map(ask).collect();
         let members = answers.iter().flatten().filter(|(stats, _)| stats.ready);
         let absent: Vec<String> = members.flat_map(|(stats, _)| stats.absent.clone()).collect();
         let mut nodes = Vec::new();
-        for (node, answer) in (0..).map(|node| deployment.node_name(NodeIndex(node))).zip(answers) {
+        for (node, answer) in
+            deployment.nodes().into_iter().map(|node| deployment.node_name(node)).zip(answers)
+        {
             if !absent.contains(&node) {
                 let (stats, control) = answer.map_err(Error::other)?;
                 stats.serves().map_err(|why| Error::other(format!("{node} is not ready: {why}")))?;
@@ -140,7 +143,7 @@ impl Deployed {
             Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).map_err(Error::other)?;
         let deployment = cluster.deployment().clone();
         let mut nodes = Vec::new();
-        for index in (0..deployment.layout().nodes()).map(NodeIndex) {
+        for index in deployment.nodes() {
             let mut control =
                 Control::connect(protocol.as_ref(), &deployment, index).map_err(Error::other)?;
             let stats = control.stats().map_err(Error::other)?;
@@ -186,7 +189,13 @@ impl Deployed {
     /// The statistics of each node. A node that restarts within its process is noticed here, by its lost connection.
     fn stats(&mut self) -> Result<Vec<NodeStats>> {
         let ask = |(node, control): &mut (NodeProcess, Control)| {
-            control.stats().map_err(|source| {
+            let stats = control.stats().or_else(|error| {
+                // A replica also closes its connections when it becomes the primary, or hands over.
+                let replica = self.deployment.find(&node.name).filter(|found| found.slot().is_some());
+                *control = Control::connect(self.protocol.as_ref(), &self.deployment, replica.ok_or(error)?)?;
+                control.stats()
+            });
+            stats.map_err(|source| {
                 let context = format!("{} restarted or became unreachable during the measurement", node.name);
                 Error::other(StatsError { context, source })
             })

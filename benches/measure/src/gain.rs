@@ -48,7 +48,7 @@ impl fmt::Display for Spread {
 pub struct Gain {
     /// The protocol.
     pub name: String,
-    /// Its number of nodes.
+    /// Its number of nodes. Each replica counts as one.
     pub nodes: usize,
     /// The workers that run them, if nodes share workers.
     pub workers: Option<usize>,

@@ -218,7 +218,7 @@ fn gain(levels: &[Level], index: usize, target: &Deployed) -> Gain {
     let rounds = best.runs[index].iter().rev().zip(original.runs[0].iter().rev());
     let mut first = 0;
     let role = |role: &anabranch::deploy::RoleDeployment| {
-        let nodes = first..first + (role.instances * role.partitions) as usize;
+        let nodes = first..first + role.size();
         first = nodes.end;
         // The busiest node is chosen after the medians, since the highest of many noisy figures would be too high.
         let cpu_ns = nodes.clone().filter_map(|node| best.median(index, |run| run.cpu_ns[node]));
@@ -226,7 +226,7 @@ fn gain(levels: &[Level], index: usize, target: &Deployed) -> Gain {
     };
     Gain {
         name: target.name(),
-        nodes: target.deployment().layout().nodes() as usize,
+        nodes: target.deployment().nodes().len(),
         workers: target.deployment().workers.as_ref().map(|_| target.nodes().len()),
         as_run: None,
         gain: Spread::around(

@@ -35,6 +35,8 @@ macro_rules! main {
 
 /// Runs a job, or a node. If several protocols have the same name, the first is used.
 pub fn run(protocols: &[&'static dyn Protocol]) -> ExitCode {
+    #[cfg(feature = "replicas")]
+    anabranch_multi_paxos::replicas::provide();
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let [_node, probes @ ..] = &args[..] {
         probe::begin(probes.first().map(String::as_str));

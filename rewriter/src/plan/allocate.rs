@@ -15,6 +15,8 @@ const FIRST_PARTITIONS: u32 = 7;
 #[derive(Clone, Debug)]
 pub(super) struct Demand {
     pub instances: u32,
+    /// Of each node. Every replica counts like the primary, since any of them may become it.
+    pub replicas: u32,
     pub ns: f64,
     /// The roles that it exchanges messages with, and with how many of their instances.
     pub peers: Vec<(usize, u32)>,
@@ -55,21 +57,23 @@ pub(super) struct Carrying {
 }
 
 impl Demand {
-    /// The nanoseconds per operation of each node of an instance, given those of the busiest.
+    /// The nanoseconds per operation of each node or replica of an instance, given those of the busiest.
     pub fn each_node(&self, partitions: u32, busiest: f64) -> impl Iterator<Item = f64> + use<> {
         let hottest_key = self.sharding.map_or(0.0, |sharding| sharding.commonest * self.ns);
         let others =
             std::iter::repeat_n((busiest - hottest_key).max(0.0), partitions.saturating_sub(1) as usize);
-        std::iter::once(busiest).chain(others).chain(self.steps_ns(partitions))
+        let nodes = std::iter::once(busiest).chain(others).chain(self.steps_ns(partitions));
+        std::iter::repeat_n(nodes, self.replicas as usize).flatten()
     }
 
     fn steps_ns(&self, partitions: u32) -> Option<f64> {
         self.sharding.filter(|sharding| sharding.is_built || partitions > 1)?.steps_ns
     }
 
-    /// Its nodes, sequencers included.
+    /// Its nodes or their replicas, sequencers included.
     pub fn nodes(&self, partitions: u32) -> u32 {
-        self.instances.saturating_mul(partitions + u32::from(self.steps_ns(partitions).is_some()))
+        let each = partitions + u32::from(self.steps_ns(partitions).is_some());
+        self.instances.saturating_mul(self.replicas).saturating_mul(each)
     }
 }
 
@@ -132,7 +136,7 @@ mod tests {
 
     fn demand(instances: u32, ns: f64, commonest: Option<f64>) -> Demand {
         let sharding = commonest.map(Sharding::by);
-        Demand { instances, ns, peers: Vec::new(), sharding }
+        Demand { instances, replicas: 1, ns, peers: Vec::new(), sharding }
     }
 
     #[test]

@@ -140,8 +140,22 @@ pub struct Sizes {
     pub instances: BTreeMap<String, u32>,
     /// By role that is already partitioned; 1 if absent.
     pub partitions: BTreeMap<String, u32>,
-    /// The hosts that the original and every plan run on. Without them, each node has a machine.
+    /// By role or part that sets `replicas`.
+    pub replicas: BTreeMap<String, u32>,
+    /// The hosts that the original and every plan run on. Without them, each node or replica has a machine.
     pub hosts: Option<Hosts>,
+}
+
+impl Sizes {
+    /// Whether any role is replicated.
+    pub fn has_replicas(&self) -> bool {
+        self.replicas.values().any(|n| *n > 1)
+    }
+
+    /// The replicas of each node of a role of the original, or of a scaled protocol. A part defaults to its role's.
+    pub fn replicas_of(&self, p: &Protocol, role: RoleId) -> u32 {
+        self.replicas.get(&p.role(role).name).or(self.replicas.get(family(p, role))).copied().unwrap_or(1)
+    }
 }
 
 /// The cost model's prediction for a deployment.
@@ -149,7 +163,7 @@ pub struct Sizes {
 pub struct Prediction {
     /// The throughput relative to the original's, on the same hosts or with a machine for each node.
     pub gain: f64,
-    /// All nodes, sequencers included.
+    /// All nodes, sequencers included. Each replica counts as one.
     pub nodes: u32,
     /// Each role and part, but no sequencer.
     pub roles: Vec<RoleCost>,
@@ -452,6 +466,7 @@ impl<'a> Search<'a> {
             let sharding = as_written.or(keys[role.index()].as_ref().map(|key| key.sharding));
             Demand {
                 instances: instances(role),
+                replicas: self.subject.sizes.replicas_of(p, role),
                 ns: state.load.roles[role.index()],
                 peers: peers.into_iter().collect(),
                 sharding,

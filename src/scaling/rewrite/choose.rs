@@ -44,16 +44,19 @@ impl Offer {
 /// Refuses a node budget that is too small for the original's instances.
 pub fn check_budget(original: &Original, sizes: &Sizes, nodes: u32) -> Result<()> {
     let p = &original.base;
-    let instances = |role: RoleId| sizes.instances[&p.role(p.family(role)).name];
+    let instances = |role: RoleId| {
+        sizes.instances[&p.role(p.family(role)).name].saturating_mul(sizes.replicas_of(p, role))
+    };
     let roles = || (0..p.roles.len() as u32).map(RoleId);
     let needed: u32 = roles().map(instances).sum();
     let each: Vec<String> =
         roles().map(|role| format!("{} {}", instances(role), p.role(role).name)).collect();
     match nodes < needed {
         true => Err(usage(format!(
-            "`{}` already needs {needed} nodes ({}), and instances are never removed\n  help: {}",
+            "`{}` already needs {needed} nodes ({}), and instances{} are never removed\n  help: {}",
             p.name,
             each.join(", "),
+            if sizes.has_replicas() { " and replicas" } else { "" },
             sizes.hosts.map_or("pass a larger `--nodes`", |_| "plan for fewer instances")
         ))),
         false => Ok(()),

@@ -2,10 +2,11 @@
 
 use crate::deployment::read_file;
 use crate::exit::{Result, usage};
-use anabranch::deploy::{DeploymentFile, Installation};
+use anabranch::core::replica::{SLOTS, Slots};
+use anabranch::deploy::{DeploymentFile, Installation, RoleDeployment};
 use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 use toml_edit::Value;
 
@@ -54,7 +55,14 @@ impl OriginalDeployment {
         all.into_iter()
             .filter(|(key, _)| self.file.get(&[key]).is_some())
             .map(|(_, feature)| feature)
+            .chain(self.replicas().into_values().any(|n| n > 1).then_some("replicas"))
             .collect()
+    }
+
+    /// The number of replicas, by role that sets it. Loading the deployment reports a wrong one.
+    pub fn replicas(&self) -> BTreeMap<String, u32> {
+        let of_role = |role: String| self.number(&role, "replicas").map(|n| (role, n.clamp(1, SLOTS.into())));
+        self.file.keys(&["roles"]).into_iter().filter_map(of_role).collect()
     }
 
     /// The directories with the nodes' data and keys.
@@ -104,7 +112,7 @@ impl OriginalDeployment {
         new.canonical()
     }
 
-    /// Gives parts the durability and weight of their role. New nodes get free ports on the host of their instance, until
+    /// Gives parts the durability and weight of their role. New nodes get free ports on the hosts of their instance, until
     /// the user assigns machines. On a host that has all its `workers`, they join those in turn.
     fn place_nodes(&self, new: &mut DeploymentFile, derivation: &Derivation, plan: &Plan) {
         let (old, scaled, instances) = (&self.file, &derivation.protocol, emit::instances(derivation, plan));
@@ -112,11 +120,14 @@ impl OriginalDeployment {
         let mut used = BTreeSet::from_iter(all.map(str::to_owned));
         let mut port: u32 =
             used.iter().filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).max().unwrap_or(0);
-        let mut further_address = |host: &str| {
+        let mut further_address = |host: &str, siblings: &[String]| {
             port += 1;
-            let on_host =
+            let mut on_host =
                 Vec::from_iter(used.iter().filter(|address| address.starts_with(&format!("{host}:"))));
-            if old.number(&["workers"]).is_some_and(|most| on_host.len() >= most.max(1) as usize) {
+            let is_full = old.number(&["workers"]).is_some_and(|most| on_host.len() >= most as usize);
+            // The replicas of a node never share a worker.
+            on_host.retain(|address| !siblings.contains(*address));
+            if is_full && !on_host.is_empty() {
                 return on_host[port as usize % on_host.len()].clone();
             }
             used.insert(format!("{host}:{port}"));
@@ -124,7 +135,7 @@ impl OriginalDeployment {
         };
         let of_instance = |role: &str, instance: usize| {
             let size = self.number(role, "partitions").unwrap_or(1).max(1) as usize;
-            old.addresses(role).chunks(size).nth(instance).unwrap_or_default().to_vec()
+            old.groups(role).chunks(size).nth(instance).unwrap_or_default().to_vec()
         };
         for (id, role) in (0..).map(RoleId).zip(&scaled.roles) {
             let whole = &scaled.role(scaled.family(id)).name;
@@ -135,19 +146,34 @@ impl OriginalDeployment {
             if let Some(weight) = self.number(&role.name, "weight").or(self.number(whole, "weight")) {
                 new.set(&["roles", &role.name, "weight"], i64::from(weight));
             }
-            let Some(fallback) = old.addresses(whole).first().copied() else { continue };
+            let setting = |role: &str| self.number(role, "replicas");
+            let replicas = setting(&role.name).or(setting(whole)).unwrap_or(1);
+            // The hosts of its role do not fit a part with another number of replicas.
+            let model = if replicas == setting(whole).unwrap_or(1) { whole } else { &role.name };
+            let Some(fallback) = old.groups(model).into_iter().next() else { continue };
             let partitions = if role.partitioned { emit::partitions(scaled, plan, role) } else { 1 };
-            let mut addresses = Vec::new();
+            let mut placed =
+                RoleDeployment { partitions, replicas, ..RoleDeployment::new(&role.name, instances[whole]) };
+            let mut addresses: Vec<String> = Vec::new();
             for instance in 0..instances[whole] as usize {
                 let known = of_instance(&role.name, instance);
-                let first = of_instance(whole, instance).first().copied().unwrap_or(fallback);
-                let host = first.rsplit_once(':').map_or(first, |(host, _)| host);
-                addresses.extend((0..partitions as usize).map(|partition| match known.get(partition) {
-                    Some(address) => address.to_string(),
-                    None => further_address(host),
-                }));
+                let first = of_instance(model, instance).into_iter().next().unwrap_or(fallback.clone());
+                for partition in 0..partitions as usize {
+                    let (group, start) = (known.get(partition).unwrap_or(&first), addresses.len());
+                    placed.slots.push(Slots::from_iter(
+                        (0..SLOTS).zip(group).filter_map(|(slot, at)| at.map(|_| slot)),
+                    ));
+                    for address in group.iter().copied().flatten() {
+                        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+                        let address = match partition < known.len() {
+                            true => address.to_owned(),
+                            false => further_address(host, &addresses[start..]),
+                        };
+                        addresses.push(address);
+                    }
+                }
             }
-            new.set_addresses(&role.name, addresses);
+            new.set_role_addresses(&placed, addresses);
         }
     }
 }

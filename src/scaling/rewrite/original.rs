@@ -49,7 +49,9 @@ impl Original {
                 ),
             }
         }
-        Sizes { instances: plan::auto::instances(&self.as_deployed(), &instances), partitions, hosts: None }
+        let instances = plan::auto::instances(&self.as_deployed(), &instances);
+        let replicas = self.deployment.as_ref().map(OriginalDeployment::replicas).unwrap_or_default();
+        Sizes { instances, partitions, replicas, hosts: None }
     }
 
     /// The protocol with the deployment's numbers as the defaults of its params. A key may fix a param to its default.

@@ -11,7 +11,8 @@ const COLUMNS: [&str; 4] = ["Protocol", "Hosts", "Single hosts that stop it", "O
 
 const METHOD: &str = "This is an estimate. The simulator ran the original's workload with each instance down, and with each \
     pair. A set stops the service if over a tenth of the requests then fail or get another kind of response, or if the \
-    protocol raises an alarm. A failed node is assumed to disable its whole instance if it shares fate, and otherwise the keys of its partition.";
+    protocol raises an alarm. A failed node is assumed to disable its whole instance if it shares fate, and otherwise the keys of its partition. \
+    A node with replicas fails only with a majority of them.";
 
 /// A row for the original and one for the scaled protocol, or why there is no estimate.
 pub struct Availability(std::result::Result<Vec<Vec<String>>, String>);

@@ -37,9 +37,16 @@ pub fn text(hosts: Hosts) -> String {
     format!("{} with {}", count(hosts.count as usize, "host"), count(hosts.cores as usize, "core"))
 }
 
-/// A warning, if instances of a role must share a host.
+/// A warning, if replicas of a node, or instances of a role, must share a host.
 pub fn too_few(sizes: &Sizes) -> Option<String> {
     let hosts = sizes.hosts?.count;
+    if let Some((role, replicas)) =
+        sizes.replicas.iter().max_by_key(|(_, n)| **n).filter(|(_, n)| **n > hosts)
+    {
+        return Some(format!(
+            "several of the {replicas} replicas of `{role}` share a host, and fail together. `--hosts {replicas}` keeps them apart."
+        ));
+    }
     let (role, instances) = sizes.instances.iter().max_by_key(|(_, n)| **n).filter(|(_, n)| **n > hosts)?;
     Some(format!(
         "`{role}` has {instances} instances on {}, so several of them fail together. Even if the protocol survives the \

@@ -62,7 +62,8 @@ impl Layout<'_> {
         self.depend(&mut manifest, &self.inner, cli)?;
         if main == Main::Worker {
             let mut worker = sibling(self.package.runtime()?, main, &self.inner);
-            worker.insert("features".into(), vec!["worker"].into());
+            let replicas = cli_features.iter().copied().filter(|feature| *feature == "replicas");
+            worker.insert("features".into(), Vec::from_iter(replicas.chain(["worker"])).into());
             subtable(&mut manifest, "dependencies").insert(main.package().into(), worker.into());
         }
         Ok(manifest)

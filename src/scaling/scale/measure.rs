@@ -185,7 +185,8 @@ impl Bench<'_> {
         let mut file =
             deployment::scaled(self.original.deployment.as_ref(), derivation, plan, Path::new("."));
         file.retain(&[], |key| !NOT_LOCAL.contains(&key));
-        if let Some(durability) = self.workload.durability() {
+        // Replicas need group commit.
+        if let Some(durability) = self.workload.durability().filter(|_| !self.sizes.has_replicas()) {
             file.set(&["durability"], durability);
         }
         let speculates = durability(&file) == "speculative";
@@ -260,10 +261,13 @@ pub fn partitions(derivation: &Derivation, plan: &Plan, role: RoleId) -> u32 {
     emit::partitions(&derivation.protocol, plan, derivation.protocol.role(role))
 }
 
-/// The number of nodes of a plan's deployment.
-pub fn nodes(derivation: &Derivation, plan: &Plan) -> u32 {
+/// The number of nodes of a plan's deployment. Each replica counts as one.
+pub fn nodes(derivation: &Derivation, plan: &Plan, sizes: &Sizes) -> u32 {
     let (p, instances) = (&derivation.protocol, emit::instances(derivation, plan));
-    let of_role =
-        |role| instances[&p.role(p.family(role)).name].saturating_mul(partitions(derivation, plan, role));
+    let of_role = |role| {
+        instances[&p.role(p.family(role)).name]
+            .saturating_mul(partitions(derivation, plan, role))
+            .saturating_mul(sizes.replicas_of(p, role))
+    };
     (0..p.roles.len() as u32).map(RoleId).map(of_role).fold(0, u32::saturating_add)
 }

@@ -27,7 +27,10 @@ pub fn workload(mix: &[(String, u32)], bench: &Bench<'_>) -> String {
     let all: f64 = mix.iter().map(|(_, weight)| f64::from(*weight)).sum();
     let requests =
         mix.iter().map(|(name, weight)| format!("{:.0}% `{name}`", 100.0 * f64::from(*weight) / all));
-    let instances = bench.sizes.instances.iter().map(|(role, n)| format!("{n} `{role}`"));
+    let instances = bench.sizes.instances.iter().map(|(role, n)| match bench.sizes.replicas.get(role) {
+        Some(replicas @ 2..) => format!("{n} `{role}` with {replicas} replicas"),
+        _ => format!("{n} `{role}`"),
+    });
     format!(
         "Workload: {}. Instances: {}. Durability: {}.",
         Vec::from_iter(requests).join(", "),

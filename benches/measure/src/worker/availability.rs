@@ -2,6 +2,7 @@
 //!
 //! The simulator finds the instances that the original protocol cannot do without. A node's failure disables its
 //! instance: for all keys if the node shares fate or is not partitioned, and otherwise for the keys of its partition.
+//! A node with replicas fails only with a majority of them.
 
 use super::{Experiment, JobError};
 use anabranch::core::node::{Layout, NodeIndex, NodePosition, Protocol};
@@ -89,10 +90,16 @@ impl Outages {
                 !is_partial(node) || partitions == layout.roles[usize::from(node.role)].partitions as usize
             })
         };
+        let mut replicas = vec![0; layout.nodes() as usize];
+        hosts.iter().flatten().for_each(|node| replicas[node.logical().0 as usize] += 1);
         // If the failure of these hosts stops the service: whether it does so only for some keys.
         let outage = |failed: &[usize]| {
-            let down = failed.iter().flat_map(|host| &hosts[*host]);
-            let down = Vec::from_iter(down.filter_map(|node| layout.position(*node)));
+            let mut down =
+                Vec::from_iter(failed.iter().flat_map(|host| &hosts[*host]).map(|node| node.logical()));
+            down.sort_unstable();
+            let down =
+                down.chunk_by(|a, b| a == b).filter(|lost| 2 * lost.len() >= replicas[lost[0].0 as usize]);
+            let down = Vec::from_iter(down.filter_map(|lost| layout.position(lost[0])));
             let outage_of = |set: &Vec<Instance>| {
                 let lost = Vec::from_iter(set.iter().map(|instance| nodes(&down, *instance)));
                 let (first, last) = (lost.first()?, lost.last()?);

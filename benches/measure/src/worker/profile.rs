@@ -141,26 +141,27 @@ fn run(
 ) -> Result<Probed, JobError> {
     let (protocol, mut deployed) =
         experiment.launch(0, protocols, &[mode, &experiment.directory.to_string_lossy()])?;
-    let (processes, layout) = (deployed.nodes(), deployed.deployment().layout());
+    let (processes, deployment) = (deployed.nodes(), deployed.deployment().clone());
     let run = deployed.prepare().and_then(|throughput| {
         let clients = ((throughput * SATURATING.as_secs_f64()) as usize).clamp(16, 8192);
         slowed::run(&mut deployed, slowed::slowdown(processes.len()), clients, duration)
     });
     deployed.stop();
     let slowed::Run { cpu_ns, operations, .. } = run.map_err(JobError::Run)?;
-    let mut nodes = Vec::new();
-    for ((index, process), cpu_ns) in (0..).map(NodeIndex).zip(processes).zip(cpu_ns) {
-        let position = layout.position(index).expect("each process is a node of the layout");
+    let mut nodes = BTreeMap::<NodeIndex, (String, usize, f64, Counts)>::new();
+    for ((index, process), cpu_ns) in deployment.nodes().into_iter().zip(processes).zip(cpu_ns) {
+        let position = deployment.position(index).expect("each process is a node of the layout");
         let counts = std::fs::read(probe::file(&experiment.directory, process.pid)).ok();
         let counts = counts.and_then(|json| serde_json::from_slice(&json).ok());
         let counts = counts.ok_or_else(|| JobError::NoProfile(process.name.clone()))?;
-        nodes.push((
-            protocol.roles[usize::from(position.role)].to_owned(),
-            position.instance as usize,
-            cpu_ns,
-            counts,
-        ));
+        // A replicated node has the figures of its primary, which runs the rules. Its CPU time includes the consensus.
+        let work = |counts: &Counts| counts.firings.values().sum::<u64>();
+        if nodes.get(&index.logical()).is_none_or(|(.., other)| work(other) < work(&counts)) {
+            let role = protocol.roles[usize::from(position.role)].to_owned();
+            nodes.insert(index.logical(), (role, position.instance as usize, cpu_ns, counts));
+        }
     }
+    let nodes = nodes.into_values().collect();
     Ok(Probed { answered: operations as f64, nodes, mix: experiment.workload()?.mix(protocol) })
 }
 
