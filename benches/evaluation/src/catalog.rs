@@ -1,6 +1,7 @@
 //! The protocols that are measured, with their deployments, workloads and published figures.
 
 use crate::durability::chain;
+use crate::replicas::stores::{in_rules, in_rust};
 use crate::setup::{Pair, Scaled};
 use anabranch::core::node::Protocol;
 use anabranch_protocols::two_pc;
@@ -142,7 +143,8 @@ fn pairs() -> impl Iterator<Item = Pair> {
 
 /// The protocol that a node process runs.
 pub fn find(name: &str) -> Option<Arc<dyn Protocol>> {
-    let mut all = pairs().flat_map(|pair| [pair.original, pair.scaled.protocol]).chain([chain::protocol()]);
+    let others = [chain::protocol(), in_rules::protocol(), in_rust::protocol()];
+    let mut all = pairs().flat_map(|pair| [pair.original, pair.scaled.protocol]).chain(others);
     let protocol = all.find(|protocol| protocol.name == name)?;
     Some(Arc::new(protocol))
 }

@@ -10,6 +10,7 @@ mod options;
 mod output;
 mod peers;
 mod progress;
+mod replicas;
 mod rewrites;
 mod services;
 mod setup;
@@ -84,6 +85,11 @@ fn parts() -> Vec<Part> {
         Part::new("durability", "two_pc", durability::two_pc),
         Part::new("durability", "chain", durability::chain),
         Part::new("failover", "multi_paxos", failover::run),
+        Part::new("replicas", "failover", replicas::outage::failover),
+        Part::new("replicas", "handover", replicas::outage::handover),
+        Part::new("replicas", "cpu", replicas::cpu),
+        Part::new("replicas", "etcd", replicas::against_etcd),
+        Part::new("replicas", "idle", replicas::idle),
         Part::new("services", "workflows", services::workflows::three_steps),
         Part::new("services", "read_atomic", services::read_atomic),
         Part::new("peers", "handwritten", peers::two_pc::against_handwritten),
@@ -102,8 +108,10 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<ExitCode> {
+    anabranch_multi_paxos::replicas::provide();
     match (&options.node, options.sleeping, options.unfinished) {
         (Some(Node::Protocol), ..) => std::process::exit(anabranch::launch::child(catalog::find)),
+        (Some(Node::Replica { slot, ports }), ..) => replicas::outage::serve(*slot, ports)?,
         (Some(Node::Baseline { role }), ..) => {
             role.serve().map_err(|error| anyhow!("baseline node: {error}"))?
         }

@@ -75,6 +75,9 @@ pub enum Node {
     /// A node of a compiled protocol.
     #[command(name = NODE, hide = true)]
     Protocol,
+    /// A replica without a supervisor.
+    #[command(name = "replica-node", hide = true)]
+    Replica { slot: u8, ports: Vec<u16> },
     /// A node of the hand-written baseline.
     #[command(name = "baseline-node", hide = true)]
     Baseline {

@@ -75,7 +75,7 @@ pub struct Setup {
     pub label: String,
     pub protocol: &'static dyn Protocol,
     pub deployment: Deployment,
-    workload: String,
+    pub workload: String,
 }
 
 impl Setup {

@@ -91,17 +91,23 @@ fn compare(report: &Report, clients: usize, figure: fn(&Measurement) -> f64) -> 
 /// Five shards of MultiPaxos on three workers, against a process for each node.
 pub fn shards(context: &mut Context<'_>) -> Result<()> {
     let setups = [multi_paxos("40 processes", 5)?, on_three_workers(multi_paxos("3 workers", 5)?)];
+    let title = "Five shards of MultiPaxos: CPU time of all node processes per command";
+    cpu_of(context, [title, "40 processes", "3 workers", "Workers over processes"], setups)
+}
+
+/// Compares the CPU time of two deployments. `names` are the title, and the columns of both and of their ratio.
+pub fn cpu_of(context: &mut Context<'_>, names: [&'static str; 4], setups: [Setup; 2]) -> Result<()> {
     let report = measure(context, setups)?;
     for clients in CLIENTS {
         let (cpu_us, ratio) = compare(&report, clients, |run| run.nodes.iter().map(|node| node.cpu_us).sum());
         let (rates, _) = compare(&report, clients, |run| run.throughput);
         context.findings.row(
-            "Five shards of MultiPaxos: CPU time of all node processes per command",
+            names[0],
             [
                 ("Clients", thousands(clients as f64)),
-                ("40 processes", format!("{:.1} µs", cpu_us[0])),
-                ("3 workers", format!("{:.1} µs", cpu_us[1])),
-                ("Workers over processes", ratio),
+                (names[1], format!("{:.1} µs", cpu_us[0])),
+                (names[2], format!("{:.1} µs", cpu_us[1])),
+                (names[3], ratio),
                 ("Op/s", rates.map(thousands).join(" → ")),
             ],
         );
@@ -136,32 +142,37 @@ pub fn partitions(context: &mut Context<'_>) -> Result<()> {
 
 /// The start-up time and the cost of idle shards of MultiPaxos on three workers.
 pub fn idle(context: &mut Context<'_>) -> Result<()> {
-    let effort = context.options.effort();
+    let setup = on_three_workers(multi_paxos("idle", IDLE_SHARDS)?);
+    idle_of(context, "Idle shards of MultiPaxos on three workers", &setup)
+}
+
+/// The same for any deployment of MultiPaxos, or with `replicas`, whose partitions count as shards.
+pub fn idle_of(context: &mut Context<'_>, title: &'static str, setup: &Setup) -> Result<()> {
+    let (effort, shards) = (context.options.effort(), setup.deployment.roles[0].partitions);
     let mut rounds = Vec::new();
     for round in 1..=effort.store_rounds {
-        context.progress.step(&format!("{IDLE_SHARDS} idle shards, round {round}"));
+        context.progress.step(&format!("{shards} idle shards, round {round}"));
         let data = context.options.data_directory()?;
-        let mut setup = on_three_workers(multi_paxos("idle", IDLE_SHARDS)?);
-        setup.deployment = setup.deployment.durable_in(data.path());
+        let deployment = setup.deployment.clone().durable_in(data.path());
         let options = LaunchOptions { timeout: START_TIMEOUT, ..LaunchOptions::this_program(&[NODE])? };
         let started = Instant::now();
-        let cluster =
-            Cluster::launch(Arc::new(setup.protocol), setup.deployment.clone(), options, &mut |_| {})?;
+        let cluster = Cluster::launch(Arc::new(setup.protocol), deployment, options, &mut |_| {})?;
         let ready_s = started.elapsed().as_secs_f64();
-        for shard in 0..IDLE_SHARDS {
-            while !has_leader(&setup, cluster.deployment(), shard)? {
+        // A replica is ready only once its group has a primary.
+        for shard in (0..shards).filter(|_| !setup.deployment.has_replicas()) {
+            while !has_leader(setup, cluster.deployment(), shard)? {
                 ensure!(started.elapsed() < START_TIMEOUT, "shard {shard} elects no leader");
                 std::thread::sleep(Duration::from_millis(10));
             }
         }
         let elected_s = started.elapsed().as_secs_f64();
-        let pids = BTreeSet::from_iter((0..setup.nodes()).filter_map(|node| cluster.pid(NodeIndex(node))));
+        let pids = BTreeSet::from_iter(setup.deployment.nodes().iter().filter_map(|node| cluster.pid(*node)));
         std::thread::sleep(effort.millis(1000));
         let (since, (before_ns, _)) = (Instant::now(), cpu_ns_and_rss_kib(&pids)?);
         std::thread::sleep(effort.millis(4000));
         let (after_ns, rss_kib) = cpu_ns_and_rss_kib(&pids)?;
         let cores = (after_ns - before_ns) as f64 / since.elapsed().as_nanos() as f64;
-        let [mib, percent] = [rss_kib as f64 / 1024.0, 100.0 * cores].map(|all| all / f64::from(IDLE_SHARDS));
+        let [mib, percent] = [rss_kib as f64 / 1024.0, 100.0 * cores].map(|all| all / f64::from(shards));
         context.findings.measurements.push(json!({
             "mib_per_shard": mib, "core_percent_per_shard": percent, "ready_s": ready_s, "elected_s": elected_s,
         }));
@@ -170,9 +181,9 @@ pub fn idle(context: &mut Context<'_>) -> Result<()> {
     let [mib, percent, ready_s, elected_s] =
         [0, 1, 2, 3].map(|i| median(rounds.iter().map(|round| round[i]).collect()).unwrap_or_default());
     context.findings.row(
-        "Idle shards of MultiPaxos on three workers",
+        title,
         [
-            ("Shards", IDLE_SHARDS.to_string()),
+            ("Shards", shards.to_string()),
             ("Memory per shard", format!("{mib:.2} MiB")),
             ("Share of a core per shard", format!("{percent:.3}%")),
             ("All nodes are ready", format!("{ready_s:.1} s")),

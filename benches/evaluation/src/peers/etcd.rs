@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-const CLIENTS: u64 = 256;
+pub const CLIENTS: u64 = 256;
 const CONNECTIONS: [u64; 2] = [8, 256];
 
 #[derive(serde::Serialize)]
-struct Writes {
-    per_second: f64,
+pub struct Writes {
+    pub per_second: f64,
     p50_ms: f64,
     p99_ms: f64,
 }
@@ -68,7 +68,7 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
     Ok(())
 }
 
-fn start_etcd(out: &Path) -> Result<Vec<Server>> {
+pub fn start_etcd(out: &Path) -> Result<Vec<Server>> {
     let ports: [u16; 6] = free_ports()?;
     let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));
     let members = [0, 1, 2].map(|i: usize| format!("n{i}={}", urls[3 + i])).join(",");
@@ -84,7 +84,7 @@ fn start_etcd(out: &Path) -> Result<Vec<Server>> {
     (0..3).map(start).collect()
 }
 
-fn write(generator: &Path, endpoints: &[String], connections: u64, seconds: u64) -> Result<Writes> {
+pub fn write(generator: &Path, endpoints: &[String], connections: u64, seconds: u64) -> Result<Writes> {
     let sizes = [CLIENTS, connections, seconds].map(|size| size.to_string());
     let text = output(Command::new(generator).args(sizes).args(endpoints))?;
     let figures: Vec<f64> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();

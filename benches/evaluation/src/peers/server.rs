@@ -50,11 +50,15 @@ impl Server {
         Server::start(out, port, program, &args)
     }
 
+    /// The server's process id.
+    pub fn pid(&self) -> Result<i32> {
+        Ok(fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.guard.id()))?.trim().parse()?)
+    }
+
     /// The CPU time of each thread of the server so far, by the thread's name.
     pub fn thread_times(&self) -> Result<Vec<(String, Duration)>> {
-        let pid = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.guard.id()))?;
         let mut times = Vec::new();
-        for thread in fs::read_dir(format!("/proc/{}/task", pid.trim()))? {
+        for thread in fs::read_dir(format!("/proc/{}/task", self.pid()?))? {
             let thread = thread?.path();
             let stat = fs::read_to_string(thread.join("schedstat"))?;
             let nanoseconds = stat.split(' ').next().unwrap_or_default().parse()?;
@@ -74,7 +78,7 @@ impl Server {
             if started.elapsed() > START_TIMEOUT {
                 let log = fs::read_to_string(&self.log)?;
                 let last = log.lines().next_back().unwrap_or("none");
-                bail!("a server does not start: {error}; its last output: {last}");
+                bail!("a server is not ready: {error}; its last output: {last}");
             }
             std::thread::sleep(Duration::from_millis(100));
         }
