@@ -40,11 +40,9 @@ pub fn text(hosts: Hosts) -> String {
 /// A warning, if replicas of a node, or instances of a role, must share a host.
 pub fn too_few(sizes: &Sizes) -> Option<String> {
     let hosts = sizes.hosts?.count;
-    if let Some((role, replicas)) =
-        sizes.replicas.iter().max_by_key(|(_, n)| **n).filter(|(_, n)| **n > hosts)
-    {
+    if let Some((role, n)) = sizes.replicas.iter().max_by_key(|(_, n)| **n).filter(|(_, n)| **n > hosts) {
         return Some(format!(
-            "several of the {replicas} replicas of `{role}` share a host, and fail together. `--hosts {replicas}` keeps them apart."
+            "replicas of `{role}` share a host, and fail together. `--hosts {n}` keeps them apart."
         ));
     }
     let (role, instances) = sizes.instances.iter().max_by_key(|(_, n)| **n).filter(|(_, n)| **n > hosts)?;

@@ -8,7 +8,8 @@ use anabranch::launch::LaunchOptions;
 use anabranch_verifier::equivalence::comparison::{Judgement, Options, TableSource, of_compiled};
 use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,7 +141,16 @@ impl Experiment {
                 SocketAddr::from((Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + place.host as u32), 0))
             };
             let places = placement::place(protocol, &deployment, hosts, &[]);
-            deployment.set_addresses(&Vec::from_iter(places.into_iter().map(address)));
+            let mut addresses = Vec::from_iter(places.iter().copied().map(address));
+            // Without ports, each member slot would get workers of its own, so a host would have more than its cores.
+            if deployment.has_replicas() && deployment.roles.iter().all(|r| r.replicas as usize <= hosts) {
+                let mut listeners = BTreeMap::new();
+                for (at, place) in addresses.iter_mut().zip(places) {
+                    let listener = listeners.entry(place).or_insert_with(|| TcpListener::bind(*at).ok());
+                    *at = listener.as_ref().and_then(|bound| bound.local_addr().ok()).unwrap_or(*at);
+                }
+            }
+            deployment.set_addresses(&addresses);
         }
         Ok((protocol, deployment))
     }
