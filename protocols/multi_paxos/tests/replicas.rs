@@ -1,15 +1,16 @@
 //! Roles with `replicas`, over TCP and with nodes in this process.
 
 use crate::counter::runtime;
+use anabranch::Bytes;
 use anabranch::calls::{Function, equip};
 use anabranch::client::{CallError, Client};
 use anabranch::control::Control;
+use anabranch::core::machine::Machine;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::replace::replace_replica;
-use anabranch_multi_paxos::kv::{Command, KvStore, Outcome};
 use anabranch_test_support::TempDir;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use std::time::Duration;
 // Each number passes a timer, a call, a message and a state machine, and becomes a durable event.
 anabranch::protocol! {
     protocol tally;
-    use crate::replicas::{Command, KvStore, Outcome, put};
+    use crate::replicas::Sum;
     role front;
     role back;
     request add(n: u64) -> () at front;
@@ -39,11 +40,11 @@ anabranch::protocol! {
     at back {
         durable table counted(twice: u64);
         durable event noted(twice: u64);
-        durable machine log(slot: u64, command: Command) -> (done: Outcome) = KvStore;
+        durable machine log(slot: u64, command: u64) -> (done: u64) = Sum;
         on count(req, twice), old log.next(slot) {
             counted(twice) <=;
             noted(twice) <=;
-            log(slot, put()) <=;
+            log(slot, twice) <=;
             reply add(req) <~;
         }
         view sum(=> sum(twice)) <= counted(twice);
@@ -51,8 +52,23 @@ anabranch::protocol! {
     }
 }
 
-fn put() -> Command {
-    Command::Put("key".into(), "value".into())
+#[derive(Clone, Debug, Default)]
+pub struct Sum(u64);
+
+impl Machine for Sum {
+    type Command = u64;
+    type Output = u64;
+
+    fn apply(&mut self, _slot: u64, command: &u64) -> u64 {
+        self.0 += command;
+        self.0
+    }
+    fn save(&self) -> Bytes {
+        self.0.to_le_bytes().to_vec().into()
+    }
+    fn load(image: &[u8]) -> Option<Sum> {
+        Some(Sum(u64::from_le_bytes(image.try_into().ok()?)))
+    }
 }
 
 mod first {
@@ -134,7 +150,8 @@ fn number(n: u64) -> Value {
 #[test]
 fn timers_calls_messages_events_and_state_machines_fail_over() {
     let double = Function::new("double", |_, n: u64| async move { Ok::<u64, String>(2 * n) });
-    let (protocol, data) = (Arc::new(equip(tally::protocol(), [double])) as Arc<dyn Protocol>, TempDir::new("tally"));
+    let (protocol, data) =
+        (Arc::new(equip(tally::protocol(), [double])) as Arc<dyn Protocol>, TempDir::new("tally"));
     let deployment = Deployment { events_dir: Some(data.join("events")), ..replicated(&*protocol, &data) };
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let primaries = [0, 1].map(|node| cluster.primary(NodeIndex(node)).and_then(NodeIndex::slot));
@@ -197,7 +214,8 @@ fn a_graceful_stop_fails_no_request_and_lost_disks_are_replaced() {
 fn a_rolling_upgrade_adds_a_column() {
     let (old, new, data) = (first::shop::protocol(), second::shop::protocol(), TempDir::new("upgrade"));
     let mut cluster = LocalCluster::start(Arc::new(old), replicated(old, &data)).expect("start");
-    let deployment = Deployment { compatible: vec![old.fingerprint, new.fingerprint], ..cluster.deployment().clone() };
+    let deployment =
+        Deployment { compatible: vec![old.fingerprint, new.fingerprint], ..cluster.deployment().clone() };
     runtime().block_on(async {
         let (client, mut rows) = (Client::connect(old, &deployment).await.expect("connect"), 0);
         let mut put = async || {
