@@ -79,7 +79,7 @@ pub(super) fn assign(
 fn groups(protocol: &dyn Protocol, deployment: &Deployment, nodes: &[Node]) -> (Vec<Group>, Vec<Rivals>) {
     let (mut groups, mut rivals) = (BTreeMap::<_, Group>::new(), Vec::<Rivals>::new());
     let mut indices = BTreeMap::new();
-    for (number, Node { position, shard, weight }) in nodes.iter().enumerate() {
+    for (number, Node { position, shard, weight, .. }) in nodes.iter().enumerate() {
         let whole = protocol.whole(position.role);
         let role = &deployment.roles[usize::from(whole)];
         let is_alone = role.instances == 1 && !protocol.role(position.role).shares_fate;
