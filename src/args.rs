@@ -163,8 +163,8 @@ pub enum Command {
     Bench(Bench),
     /// Write all addresses of a deployment file, for a list of hosts
     ///
-    /// Keeps the instances of a role on different hosts, and balances the load. If the file has addresses, moves as few
-    /// nodes as it can, keeps a copy of the old file, and says which data directories must follow. Contacts no host.
+    /// Keeps instances and replicas on different hosts, and balances the load. If the file has addresses, moves few
+    /// nodes, keeps a copy of the old file, and says which data directories must follow. Only `--running` connects.
     Place(Place),
     /// Allow the first start of a deployment's nodes on this machine
     ///

@@ -1,11 +1,11 @@
 //! Placement of nodes on hosts and workers, and `anabranch place`.
 
 use crate::workdir::Workdir;
-use anabranch::deploy::placement::{Place, place};
+use anabranch::deploy::placement::{Place, place, rearrange};
 use anabranch::deploy::{Deployment, DeploymentFile};
 use anabranch_protocols::multi_paxos::multi_paxos_sharded::multi_paxos_sharded;
 use anabranch_protocols::two_pc::two_pc_scaled::two_pc_scaled;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The weights of a shard's two proposers, three acceptors and three replicas.
@@ -92,6 +92,30 @@ fn initial_members_are_separated_before_spare_slots() {
     assert_eq!(hosts_of(&places[1..4]).len(), 3, "{places:?}");
 }
 
+#[test]
+fn replicas_are_separated_and_balanced_and_move_to_free_slots() {
+    let (protocol, mut old) = (two_pc_scaled::protocol(), BTreeMap::new());
+    for (hosts, replicas, most_moves) in [(3, 3, 192), (5, 3, 78), (4, 3, 45), (7, 5, 140), (7, 3, 20)] {
+        // Nodes 0, 1, 62 and 63 are the coordinator and its part, which share fate.
+        let mut deployment = Deployment::local(protocol, &[1, 30]).with_workers(2);
+        deployment.roles.iter_mut().for_each(|role| (role.partitions, role.replicas) = (2, replicas));
+        let places = rearrange(protocol, &mut deployment, hosts, &old, true);
+        let new = BTreeMap::from_iter(deployment.nodes().into_iter().zip(places.iter().copied().map(Some)));
+        assert_eq!(rearrange(protocol, &mut deployment, hosts, &new, true), places);
+        let groups = Vec::from_iter(places.chunks(replicas as usize));
+        assert!(groups.iter().all(|group| hosts_of(group).len() == group.len()));
+        assert!(groups[0].iter().zip(groups[63]).all(|(one, other)| one.host == other.host));
+        let primary = |node: usize| groups[node][if node % 62 < 2 { 0 } else { node % replicas as usize }];
+        for all in [places.clone(), (0..64).map(primary).collect()] {
+            let count = |host| all.iter().filter(|place| place.host == host).count();
+            assert!((0..hosts).all(|host| count(host).abs_diff(all.len() / hosts) <= 4), "{all:?}");
+        }
+        let moved = Vec::from_iter(new.keys().filter(|node| old.get(*node) != new.get(*node)));
+        assert!(moved.len() <= most_moves && moved.iter().all(|node| !old.contains_key(*node)), "{moved:?}");
+        old = new;
+    }
+}
+
 const TWO_PC: &str = "# ours\nprotocol = 'two_pc'\nparams.patience = '1min'\n\
     [roles.coordinator]\ninstances = 1\n[roles.participant] # three\ninstances = 3\n";
 
@@ -154,4 +178,28 @@ fn data_of_a_deployment_without_addresses_opens_after_placing() {
     serve();
     // Each start of a data directory adds a word.
     assert!(dir.read("data/participant.0/origin").split_whitespace().count() >= 2);
+}
+
+#[test]
+fn replicas_move_while_they_serve_although_the_command_is_killed() {
+    let dir = Workdir::new();
+    let text = TWO_PC.replace("instances = 1", "instances = 1\nreplicas = 3");
+    dir.write("d.toml", &format!("insecure = true\ndata_dir = 'state'\n{text}replicas = 3\n"));
+    dir.fails("anabranch place d.toml a b", "need 3 different hosts");
+    dir.run("anabranch place d.toml 127.0.0.71 127.0.0.72 127.0.0.73 --workers 2");
+    dir.run("for n in 71 72 73 74; do mkdir $n; ln -s ../d.toml $n; done");
+    dir.run("for n in 71 72 73; do anabranch init $n/d.toml 127.0.0.$n; done");
+    let host = |n: u8| dir.serve("hosts", &format!("anabranch node {n}/d.toml 127.0.0.{n}"));
+    let (old, _third) = ([71, 72].map(host), host(73));
+    dir.until("anabranch call d.toml commit x", "true");
+    let command = "anabranch place d.toml 127.0.0.72 127.0.0.73 127.0.0.74 --running";
+    let first = dir.serve("place", command);
+    dir.until("cat place.log", "`anabranch node d.toml 127.0.0.74`");
+    let _fourth = host(74);
+    dir.until("cat place.log", "d joins");
+    drop(first);
+    assert!(dir.run(&format!("{command} --format json")).contains(r#""event":"unchanged""#));
+    // Each group now has a majority only with its new replica.
+    drop(old);
+    dir.until("anabranch call d.toml commit y", "true");
 }

@@ -1,8 +1,10 @@
 //! Hosts and ports as a deployment file has them. No name is looked up.
 
 use crate::exit::{Result, usage};
-use anabranch::deploy::{DeploymentFile, RoleDeployment};
-use std::collections::BTreeSet;
+use anabranch::core::node::NodeIndex;
+use anabranch::core::replica::{SLOTS, Slots};
+use anabranch::deploy::{Deployment, DeploymentFile, RoleDeployment};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use toml_edit::{Array, Value};
 
@@ -68,18 +70,31 @@ fn split(address: &str) -> Option<(Host, u16)> {
     Some((Host::parse(host)?, port.parse().ok()?))
 }
 
-/// The present address of each node of a role. If their number is wrong, the list is taken to be from before a change
-/// of `partitions`, or else of `instances`.
-pub(super) fn present(file: &DeploymentFile, role: &RoleDeployment) -> Vec<Option<(Host, u16)>> {
-    let written = file.addresses(&role.name);
-    let (instances, partitions) = (role.instances as usize, role.partitions as usize);
-    let is_repartitioned = partitions > 1 && written.len().is_multiple_of(instances);
-    let stride = if is_repartitioned { written.len() / instances } else { partitions };
-    let address = |node: usize| {
-        let (instance, partition) = (node / partitions, node % partitions);
-        split(written.get(instance * stride + partition).filter(|_| partition < stride)?)
-    };
-    (0..instances * partitions).map(address).collect()
+/// The present address of each node and replica. If a role has the wrong number of them, its list is taken to be from
+/// before a change of `partitions`, or else of `instances`.
+pub(super) fn present(file: &DeploymentFile, deployment: &Deployment) -> BTreeMap<NodeIndex, (Host, u16)> {
+    let (mut present, mut indices) = (BTreeMap::new(), (0..).map(NodeIndex));
+    for role in &deployment.roles {
+        let written = file.groups(&role.name);
+        let (instances, partitions) = (role.instances as usize, role.partitions as usize);
+        let is_repartitioned = partitions > 1 && written.len().is_multiple_of(instances);
+        let stride = if is_repartitioned { written.len() / instances } else { partitions };
+        for (node, index) in (0..instances * partitions).zip(&mut indices) {
+            let (instance, partition) = (node / partitions, node % partitions);
+            let group = written.get(instance * stride + partition).filter(|_| partition < stride);
+            for (slot, text) in (0..SLOTS).zip(group.into_iter().flatten()) {
+                let Some(address) = text.and_then(split) else { continue };
+                present.entry(if role.replicas > 1 { index.replica(slot) } else { index }).or_insert(address);
+            }
+        }
+    }
+    present
+}
+
+/// Whether a role's addresses are for another number of nodes, or from before it gained or lost `replicas`.
+pub(super) fn is_resized(file: &DeploymentFile, role: &RoleDeployment) -> bool {
+    let (written, nodes) = (file.groups(&role.name), role.groups().count());
+    written.first().is_some_and(|first| written.len() != nodes || (first.len() > 1) != (role.replicas > 1))
 }
 
 /// The port of `listen` in a table.
@@ -106,8 +121,14 @@ pub(super) fn all_ports(file: &DeploymentFile) -> BTreeSet<u16> {
 /// Sets a role's addresses. A long list is wrapped, and each partitioned instance then starts a line.
 pub(super) fn write(file: &mut DeploymentFile, role: &RoleDeployment, addresses: &[String]) {
     // An unchanged list keeps the comments inside it.
-    if file.addresses(&role.name) == addresses {
+    let slots = |group: &Vec<Option<&str>>| {
+        Slots::from_iter((0..SLOTS).zip(group).filter_map(|(slot, address)| address.map(|_| slot)))
+    };
+    let keeps_slots = role.replicas <= 1 || file.groups(&role.name).iter().map(slots).eq(role.groups());
+    if keeps_slots && file.addresses(&role.name) == addresses {
         return;
+    } else if role.replicas > 1 {
+        return file.set_role_addresses(role, addresses);
     }
     let width = |address: &String| address.len() + 4;
     if addresses.iter().map(width).sum::<usize>() <= WIDTH - "addresses = ".len() {

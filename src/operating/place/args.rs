@@ -1,5 +1,6 @@
 //! The options of `anabranch place`. The doc comments are the text of `--help`.
 
+use super::Format;
 use clap::Args;
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ pub struct Place {
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
     /// All hosts, as names or IP addresses without ports
-    #[arg(value_name = "HOST", required = true)]
+    #[arg(value_name = "HOST", required_unless_present = "running")]
     pub hosts: Vec<String>,
     /// Set `workers`: run each host's nodes in one process, on at most N threads
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
@@ -21,4 +22,13 @@ pub struct Place {
     /// Print the placement, and write nothing
     #[arg(long)]
     pub dry_run: bool,
+    /// Also move the replicas, while they serve. Without hosts, make the running groups match the file
+    #[arg(long, conflicts_with_all = ["workers", "dry_run"])]
+    pub running: bool,
+    /// How long to wait without any progress: 30s, 5min
+    #[arg(long, value_name = "DURATION", default_value = "5min", requires = "running")]
+    pub timeout: String,
+    /// Output format; json prints one object per event
+    #[arg(long, value_enum, default_value_t, requires = "running")]
+    pub format: Format,
 }

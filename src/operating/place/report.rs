@@ -1,17 +1,25 @@
 //! What `place` prints: the hosts' shares, and how a deployment that has run gets to its new addresses.
 
-use super::Change;
+use super::{Change, addresses};
+use crate::args::Format;
 use crate::table::{columns, row};
 use anabranch::core::node::{NodeIndex, NodePosition};
+use anabranch::core::replica::SLOTS;
 use anabranch::deploy::DeploymentFile;
 use anabranch::replace::has_disk;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// All nodes, each with its number.
-fn positions(change: &Change<'_>) -> Vec<(usize, NodePosition)> {
-    let layout = change.deployment.layout();
-    (0..layout.nodes()).filter_map(|node| Some((node as usize, layout.position(NodeIndex(node))?))).collect()
+/// All nodes and replicas, each with its index in [`Change::new`].
+fn positions(change: &Change<'_>) -> Vec<(usize, NodeIndex, NodePosition)> {
+    let nodes = change.deployment.nodes().into_iter().enumerate();
+    nodes.filter_map(|(at, node)| Some((at, node, change.deployment.position(node)?))).collect()
+}
+
+/// Prints a line of progress.
+pub(super) fn event(format: Format, event: &str, message: &str) {
+    let json = serde_json::json!({ "event": event, "message": message }).to_string();
+    println!("{}", if format == Format::Json { json.as_str() } else { message });
 }
 
 /// Prints a line for each host, and warns of each role whose instances share hosts.
@@ -19,7 +27,7 @@ pub(super) fn summary(change: &Change<'_>) {
     let Change { protocol, deployment, hosts, new, .. } = change;
     let mut shares = vec![(0usize, 0u64, BTreeSet::new()); hosts.len()];
     let (mut instances, mut shared) = (BTreeMap::new(), BTreeMap::<u16, BTreeSet<&str>>::new());
-    for (node, position) in positions(change) {
+    for (node, _, position) in positions(change) {
         let ((host, port), role) = (new[node], &deployment.roles[usize::from(position.role)]);
         let (nodes, weight, ports) = &mut shares[host];
         *nodes += 1;
@@ -27,7 +35,8 @@ pub(super) fn summary(change: &Change<'_>) {
         ports.insert(port);
         let (whole, shard) =
             (protocol.whole(position.role), protocol.is_sharded.then_some(position.partition));
-        if position.instance < role.instances - role.spare
+        if role.replicas == 1
+            && position.instance < role.instances - role.spare
             && *instances.entry((whole, shard, host)).or_insert(position.instance) != position.instance
         {
             shared.entry(whole).or_default().insert(&hosts[host].0);
@@ -47,6 +56,10 @@ pub(super) fn summary(change: &Change<'_>) {
         rows.push(vec![host.0.clone(), nodes.to_string(), ports.len().to_string(), load, ranges]);
     }
     print!("{}", columns(&rows));
+    for role in deployment.roles.iter().filter(|_| deployment.has_replicas()) {
+        let fate = ["fail with their hosts", "survive the loss of any host", "survive the loss of two hosts"];
+        println!("the nodes of `{}` {}", role.name, fate[role.replicas as usize / 2]);
+    }
     for (role, hosts) in shared {
         let role = &deployment.roles[usize::from(role)];
         eprintln!(
@@ -62,35 +75,48 @@ pub(super) fn summary(change: &Change<'_>) {
 pub(super) fn steps(change: &Change<'_>, original: &DeploymentFile, copy: Option<&Path>) {
     let Change { protocol, deployment, hosts, old, new } = change;
     let (mut moves, mut resized) = (BTreeMap::<_, Vec<String>>::new(), BTreeSet::new());
-    let written = Vec::from_iter(deployment.roles.iter().map(|role| original.addresses(&role.name).len()));
+    let stale = Vec::from_iter(deployment.roles.iter().map(|role| addresses::is_resized(original, role)));
+    let (path, mut regroups, mut changes_ports) = (original.path().display(), false, false);
     // Without addresses, the nodes ran on this machine.
-    let ran_here = |position: NodePosition| deployment.node_dir(position).is_dir();
-    for (node, position) in positions(change) {
-        if has_disk(*protocol, deployment, position).is_err() {
+    let ran_here = |node: NodeIndex| deployment.node_dir(node).is_dir();
+    for (at, node, position) in positions(change) {
+        changes_ports |= old.get(&node).is_some_and(|(_, port)| *port != new[at].1);
+        if node.slot().is_none() && has_disk(*protocol, deployment, position).is_err() {
             continue;
         }
-        let (role, to) = (&deployment.roles[usize::from(position.role)], &hosts[new[node].0]);
-        if ![0, (role.instances * role.partitions) as usize].contains(&written[usize::from(position.role)]) {
+        let (role, to) = (&deployment.roles[usize::from(position.role)], &hosts[new[at].0]);
+        if stale[usize::from(position.role)] {
             resized.insert(&role.name);
             continue;
         }
-        let from = match &old[node] {
+        let members = (0..SLOTS).filter(|&slot| old.contains_key(&node.replica(slot))).count();
+        if members > 0 {
+            regroups |= members != role.replicas as usize || old.get(&node).is_none_or(|it| !it.0.is(to));
+            continue;
+        }
+        let from = match old.get(&node) {
             Some((from, _)) if from.is(to) => continue,
             Some((from, _)) if !from.is_loopback() || to.is_loopback() => from.0.as_str(),
-            _ if to.is_loopback() || (old[node].is_none() && !ran_here(position)) => continue,
+            _ if to.is_loopback() || (!old.contains_key(&node) && !ran_here(node)) => continue,
             _ => "this machine",
         };
-        moves.entry((from, &to.0)).or_default().push(deployment.node_name(position));
+        let name = deployment.node_name(node) + if node.slot().is_some() { "*" } else { "" };
+        moves.entry((from, &to.0)).or_default().push(name);
     }
     for role in resized {
         println!(
             "`{role}` had addresses for another number of nodes: if it has data, run `anabranch rescale`"
         );
     }
-    if copy.is_none() && moves.is_empty() {
+    if regroups {
+        println!(
+            "replicas join or leave their groups: if the deployment has run, do not run `init`, but `anabranch place \
+             {path} --running` while a majority of each group's present replicas runs"
+        );
+    }
+    if moves.is_empty() && (copy.is_none() || (regroups && !changes_ports)) {
         return;
     }
-    let path = original.path().display();
     println!("if the deployment has run:");
     match copy {
         Some(copy) => println!(
