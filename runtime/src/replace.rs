@@ -120,9 +120,8 @@ pub fn durable_members(
     deployment: &Deployment,
     position: NodePosition,
 ) -> (Vec<NodePosition>, Vec<NodePosition>) {
-    let (layout, addresses) = (deployment.layout(), deployment.addresses());
-    let host =
-        |position: NodePosition| addresses.as_ref().map(|all| all[layout.index(position).0 as usize].ip());
+    let (layout, located) = (deployment.layout(), deployment.located());
+    let host = |position: NodePosition| located.get(&layout.index(position)).map(|address| address.ip());
     let group = replaced_together(protocol, deployment, layout.index(position));
     let members = group.into_iter().filter_map(|node| layout.position(node));
     members

@@ -36,6 +36,14 @@ pub fn has_run(deployment: &Deployment, node: NodeIndex) -> bool {
         || Nodes::of(&deployment.data_dir).is_ok_and(|list| list.has(&name))
 }
 
+/// Like [`has_run`]. For a replica, any member slot of its group counts, since the group may have moved to others.
+fn group_has_run(deployment: &Deployment, node: NodeIndex) -> bool {
+    match node.slot() {
+        Some(_) => (0..SLOTS).any(|slot| has_run(deployment, node.replica(slot))),
+        None => has_run(deployment, node),
+    }
+}
+
 /// Allows these nodes to start with empty state, unless they have run in this `data_dir`.
 pub fn found(
     protocol: &dyn Protocol,
@@ -64,12 +72,7 @@ pub(super) fn check_sizes(protocol: &dyn Protocol, deployment: &Deployment) -> R
 pub fn found_new_roles(protocol: &dyn Protocol, deployment: &Deployment) {
     let (layout, mut nodes) = (deployment.layout(), founders(protocol, deployment));
     let role = |node: &NodeIndex| layout.position(node.logical()).map(|position| position.role);
-    // Replicas may have moved to other member slots.
-    let has_run = |node: &&NodeIndex| match node.slot() {
-        Some(_) => (0..SLOTS).any(|slot| has_run(deployment, node.replica(slot))),
-        None => has_run(deployment, **node),
-    };
-    let old = BTreeSet::from_iter(nodes.iter().filter(has_run).map(role));
+    let old = BTreeSet::from_iter(nodes.iter().filter(|&&node| group_has_run(deployment, node)).map(role));
     nodes.retain(|node| !old.contains(&role(node)));
     if !nodes.is_empty() && removed_role(protocol, deployment).is_none() {
         _ = found(protocol, deployment, &nodes);
@@ -115,7 +118,7 @@ pub(super) fn check_founded(
         && deployment.file.as_ref().is_none_or(|file| file.with_file_name("data") == deployment.data_dir)
         && deployment.roles.iter().flat_map(|role| &role.addresses).all(|at| at.ip().is_loopback())
     {
-        if all.iter().all(|&other| other == node || has(other, WAITS) && !has_run(deployment, other)) {
+        if all.iter().all(|&other| other == node || has(other, WAITS) && !group_has_run(deployment, other)) {
             return found(protocol, deployment, &all);
         }
         if !has(node, WAITS) {
