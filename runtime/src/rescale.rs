@@ -1,4 +1,4 @@
-//! Converts a deployment's durable state to other partitions, another plan or more shards.
+//! Converts a deployment's durable state to other partitions, another plan, more shards or other `replicas`.
 //!
 //! The new program does the conversion. It reads the old data directories by the catalogs that they contain, so it does
 //! not need the old program. The deployment keeps its name and its `data_dir`.
@@ -19,6 +19,7 @@ mod members;
 mod plan;
 mod read;
 mod relations;
+mod replicas;
 
 #[doc(hidden)]
 pub use agent::Agent;
@@ -68,7 +69,8 @@ pub fn rescale(
 }
 
 /// Like [`rescale`], for several roles at once. Returns a result for each. With `keeps_foreign_rows`, shards may be
-/// cloned although the clones cannot remove each other's data.
+/// cloned although the clones cannot remove each other's data. All roles get the `replicas` of `deployment`, so
+/// `roles` may be empty.
 pub fn rescale_roles(
     protocol: &dyn Protocol,
     deployment: &Deployment,

@@ -1,4 +1,4 @@
-//! `anabranch rescale`: changes the partitions, the plan or the shards of a deployment, and keeps its data.
+//! `anabranch rescale`: changes the partitions, the plan, the shards or the replicas of a deployment, and keeps its data.
 
 mod partitions;
 
@@ -17,7 +17,10 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
         anabranch::rescale::serve(protocol, &deployment)?;
         return Ok(Exit::Ok);
     }
-    let Some(new) = &args.to else { return partitions::run(args, protocols) };
+    if !args.partitions.is_empty() {
+        return partitions::run(args, protocols);
+    }
+    let new = args.to.as_ref().unwrap_or(&args.deployment);
     let change = Change::read(&args.deployment, new, args.target, protocols)?;
     let task = Task { change: &change, args };
     let Some(target) = args.target else {

@@ -7,9 +7,11 @@ mod leader;
 mod member;
 mod part;
 mod standby;
+mod stored;
 
 use anabranch::core::node::Protocol;
-use anabranch::core::replica::{Replica, ReplicaSetup, Replication, Slots};
+use anabranch::core::replica::{Notes, Replica, ReplicaSetup, Replication, Seed, Slots};
+use anabranch::core::wal::{RebuildError, Recovered};
 use leader::Report;
 use standby::{Command, Outcome, Standby};
 use std::sync::Arc;
@@ -35,6 +37,22 @@ impl Replication for MultiPaxos {
 
     fn replica(&self, setup: ReplicaSetup) -> Arc<dyn Replica> {
         Arc::new(member::Member::new(setup))
+    }
+
+    fn seed(&self, seed: Seed) -> [Vec<Vec<u8>>; 3] {
+        stored::seed(seed)
+    }
+
+    fn log_end(&self, acceptor: Recovered, standby: Recovered) -> Result<Option<Vec<u8>>, RebuildError> {
+        stored::log_end(acceptor, standby)
+    }
+
+    fn complete_log(&self, log_ends: &[(u8, &[u8])], is_stopped: bool) -> Option<(u8, Vec<u8>)> {
+        stored::complete_log(log_ends, is_stopped)
+    }
+
+    fn read(&self, standby: Recovered, tail: Option<&[u8]>) -> Result<(Recovered, Notes), RebuildError> {
+        stored::read(standby, tail)
     }
 }
 

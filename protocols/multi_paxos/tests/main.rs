@@ -5,3 +5,5 @@ mod multi_paxos_scaled_tcp;
 mod multi_paxos_tcp;
 #[cfg(feature = "replicas")]
 mod replicas;
+#[cfg(feature = "replicas")]
+mod rescale;

@@ -6,6 +6,7 @@
 //! [`Replication`].
 
 use crate::node::{Node, NodeIndex, Protocol, Setup};
+use crate::wal::{RebuildError, Recovered};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,6 +110,30 @@ pub trait Replication: Send + Sync {
     fn protocol(&self) -> &'static dyn Protocol;
     /// Creates a replica, whose parts do not run yet.
     fn replica(&self, setup: ReplicaSetup) -> Arc<dyn Replica>;
+
+    /// By role: the pieces of the snapshot with which a part of a new group starts.
+    fn seed(&self, seed: Seed) -> [Vec<Vec<u8>>; 3];
+    /// Encodes what a replica knows of the end of its group's log. `None` if it is recovering from a lost disk.
+    fn log_end(&self, acceptor: Recovered, standby: Recovered) -> Result<Option<Vec<u8>>, RebuildError>;
+    /// Given a group's log ends by member slot, returns the member to [read](Replication::read), and the tail of
+    /// the log that it lacks. If the group `is_stopped`, they hold all acknowledged records. `None` without a majority.
+    fn complete_log(&self, log_ends: &[(u8, &[u8])], is_stopped: bool) -> Option<(u8, Vec<u8>)>;
+    /// The WAL and the notes of the node that a standby holds. This does not need the program that wrote them.
+    fn read(&self, standby: Recovered, tail: Option<&[u8]>) -> Result<(Recovered, Notes), RebuildError>;
+}
+
+/// The state of a group that is founded with data.
+pub struct Seed {
+    /// The node, with its undelivered durable events.
+    pub node: Box<dyn Node>,
+    /// The node's encoded catalog.
+    pub catalog: Vec<u8>,
+    /// The node's notes.
+    pub notes: Notes,
+    /// The epoch of the node's WAL, at least 1. Each primary has a higher incarnation.
+    pub incarnation: u64,
+    /// The voting members.
+    pub founders: Slots,
 }
 
 /// The arguments for creating a replica.

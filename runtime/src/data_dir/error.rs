@@ -1,6 +1,7 @@
 //! Why a data directory cannot be used, and what the operator can do.
 
 use super::checks::{FENCING_COORDINATOR, ORIGIN, SUPERSEDED, copy_mark};
+use super::nodes::WITH_REPLICAS;
 use crate::wal::{LogError, OpenError};
 use anabranch_core::disk::DiskError;
 use anabranch_core::wal::RebuildError;
@@ -81,7 +82,7 @@ pub enum StoreError {
     NoFencingCoordinator(String),
     /// `anabranch rescale` is running, or was interrupted, in this `data_dir`.
     Rescaling(PathBuf),
-    /// The role ran with another number of instances or partitions.
+    /// The role ran with another number of instances or partitions, or has gained or lost `replicas`.
     Resized {
         /// The role's name.
         role: String,
@@ -240,6 +241,16 @@ impl fmt::Display for StoreError {
                  help: run it again to complete it, or with `--undo`",
                 data.display()
             ),
+            StoreError::Resized { role, before, now, .. }
+                if before.ends_with(WITH_REPLICAS) != now.ends_with(WITH_REPLICAS) =>
+            {
+                write!(
+                    f,
+                    "`{role}` ran as {before}, and the deployment has {now}: its data must be converted\n  \
+                     help: stop all nodes, and run `anabranch rescale DEPLOYMENT` with this file. For several hosts, \
+                     run `anabranch rescale OLD --to NEW --target TARGET`, where OLD has the earlier `replicas`"
+                )
+            }
             StoreError::Resized { role, before, now, list } => write!(
                 f,
                 "`{role}` ran as {before}, and the deployment has {now}: stored rows would be looked up \

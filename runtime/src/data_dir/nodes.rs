@@ -24,9 +24,12 @@ const STARTS: u64 = 1000;
 /// What the lines of parameters begin with.
 pub(super) const AGREED: &str = "agreed";
 
+/// What the size of a replicated role ends with.
+pub(super) const WITH_REPLICAS: &str = " and with replicas";
+
 /// A role's size, in the format of the node list.
 fn size(role: &RoleDeployment) -> String {
-    let replicas = if role.replicas > 1 { " and with replicas" } else { "" };
+    let replicas = if role.replicas > 1 { WITH_REPLICAS } else { "" };
     format!("{} instances with {} partitions each{replicas}", role.instances, role.partitions)
 }
 

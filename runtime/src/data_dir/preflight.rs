@@ -1,12 +1,12 @@
 //! Finds out whether this program could start on the data of nodes that still run another.
 
 use super::founding::{check_sizes, removed_role};
-use super::routing::{Samples, check_routing};
-use super::{StoreError, identity};
+use super::routing::{ROUTING, Samples, check_routing};
+use super::{StoreError, identity, owner_protocol};
 use crate::deploy::{Deployment, Durability};
 use crate::wal::{OpenError, Unlocked};
-use anabranch_core::node::{NodePosition, Protocol, Setup};
-use anabranch_core::wal::is_new;
+use anabranch_core::node::{NodeIndex, Protocol, Setup};
+use anabranch_core::wal::{Identity, is_new};
 
 /// Why the deployment could not start in its `data_dir` on this machine: each error with its node, if it has one.
 /// Changes nothing.
@@ -20,28 +20,33 @@ pub fn preflight(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<(Optio
     if let Some(role) = removed_role(protocol, deployment) {
         return vec![(None, StoreError::RoleRemoved(role))];
     }
-    let layout = deployment.layout();
-    let positions = deployment.present_nodes().into_iter().filter_map(|node| layout.position(node));
-    positions
-        .filter_map(|position| {
-            Some((Some(deployment.node_name(position)), recover(protocol, deployment, position).err()?))
-        })
-        .collect()
+    let problem = |node| Some((Some(deployment.node_name(node)), recover(protocol, deployment, node).err()?));
+    deployment.present_nodes().into_iter().filter_map(problem).collect()
 }
 
-fn recover(
-    protocol: &dyn Protocol,
-    deployment: &Deployment,
-    position: NodePosition,
-) -> Result<(), StoreError> {
-    let mut disk = Unlocked(deployment.node_dir(position));
+fn recover(protocol: &dyn Protocol, deployment: &Deployment, index: NodeIndex) -> Result<(), StoreError> {
+    let position = deployment.position(index).expect("a node of the layout");
+    let mut disk = Unlocked(deployment.node_dir(index));
     if !disk.0.exists() || is_new(&mut disk)? {
         return Ok(());
     }
-    let recovered = match disk.recover(&identity(protocol, deployment, position)) {
+    let owner = Identity {
+        protocol: owner_protocol(protocol.name, index.slot().is_some()),
+        node: deployment.node_name(index),
+        ..identity(protocol, deployment, position)
+    };
+    let recovered = match disk.recover(&owner) {
         // No version could start on it, and it must not prevent the upgrade of the other nodes.
         Err(OpenError::Corrupt { .. }) => return Ok(()),
         recovered => recovered?,
+    };
+    let (recovered, samples) = if index.slot().is_some() {
+        let unsupported = |why| StoreError::Data(deployment.data_dir.clone(), std::io::Error::other(why));
+        let read = crate::replicas::replication().map_err(unsupported)?.read(recovered, None);
+        let (recovered, notes) = read.map_err(StoreError::Rebuild)?;
+        (recovered, Samples::parse(notes.get(ROUTING).map(String::as_str)))
+    } else {
+        (recovered, Samples::read(&mut (Box::new(disk) as _))?)
     };
     let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), position) };
     let mut node = protocol.node(setup);
@@ -51,5 +56,5 @@ fn recover(
     }
     .map_err(StoreError::Rebuild)?;
     let partitions = deployment.roles[usize::from(position.role)].partitions;
-    check_routing(protocol, position, partitions, &*node, &Samples::read(&mut (Box::new(disk) as _))?)
+    check_routing(protocol, position, partitions, &*node, &samples)
 }

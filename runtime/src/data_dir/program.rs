@@ -2,7 +2,7 @@
 //!
 //! A program without parts, shards and totals has no such file.
 
-use crate::wal::{read_note, write_note};
+use crate::wal::write_note;
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::node::Protocol;
 use serde::{Deserialize, Serialize};
@@ -38,14 +38,13 @@ impl Program {
         serde_json::to_string(self).expect("plain data")
     }
 
-    pub fn read(disk: &mut Box<dyn Disk>) -> Result<Program, DiskError> {
+    pub fn parse(text: Option<&str>) -> Result<Program, DiskError> {
         let damaged = |error: serde_json::Error| DiskError {
             op: "read",
             name: PROGRAM.into(),
             kind: DiskErrorKind::Other(format!("{error}; a start of the node writes it again")),
         };
-        read_note(disk, PROGRAM)?
-            .map_or(Ok(Program::default()), |text| serde_json::from_str(&text).map_err(damaged))
+        text.map_or(Ok(Program::default()), |text| serde_json::from_str(text).map_err(damaged))
     }
 
     pub fn write(&self, disk: &mut Box<dyn Disk>) -> Result<(), DiskError> {

@@ -10,14 +10,15 @@ use super::import::Target;
 use super::journal::{Journal, Phase};
 use super::plan::{Plan, positions};
 use super::read::{self, Inventory, OldNode};
+use super::replicas::{self, OldReplica, directories_of, logical, split};
 use super::{drain, in_parallel};
-use crate::data_dir::{self, RESCALING};
+use crate::data_dir::{self, FOUNDERS, RESCALING};
 use crate::deploy::Deployment;
 use crate::wal::Unlocked;
 use anabranch_core::node::Protocol;
 use anabranch_core::wal::{self, Catalog, Contents};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -34,10 +35,17 @@ pub(super) enum Step {
     State,
     /// Finds the data directories of this protocol.
     List(String),
-    /// Reads these data directories of that protocol.
+    /// Reports what these replicas of that protocol know of their groups' logs.
+    ReadReplicas {
+        from: String,
+        replicas: Vec<String>,
+        is_stopped: bool,
+    },
+    /// Reads these nodes of that protocol, and these replicas with the tails of their groups' logs.
     Read {
         from: String,
         nodes: Vec<String>,
+        tails: BTreeMap<String, Vec<u8>>,
         is_stopped: bool,
     },
     /// Converts the rows of these nodes and recovers from them, without writing.
@@ -52,7 +60,7 @@ pub(super) enum Step {
         old: Vec<String>,
         new: Vec<String>,
     },
-    /// Stages the data directories of the nodes `new`, which replace those of `old`.
+    /// Stages the data directories of the nodes and replicas `new`, which replace the directories `old`.
     Import {
         plan: Plan,
         old: Vec<String>,
@@ -82,6 +90,7 @@ pub(super) struct Report {
     /// A new node that has started.
     pub started: Option<String>,
     pub(crate) inventory: Inventory,
+    pub old_replicas: Vec<OldReplica>,
     pub nodes: Vec<OldNode>,
     /// By new node and table.
     pub rows: BTreeMap<String, BTreeMap<String, usize>>,
@@ -121,8 +130,21 @@ impl<'a> Agent<'a> {
         match step {
             Step::State => return Ok((self.state()?, Vec::new())),
             Step::List(from) => report.inventory = read::inventory(&directories, &from)?,
-            Step::Read { from, nodes, is_stopped } => {
-                let read = |node: String| read::read(protocol, &directories, (&from, &node), is_stopped);
+            Step::ReadReplicas { from, replicas, is_stopped } => {
+                let hear =
+                    |replica: String| replicas::read_replica(&directories, (&from, &replica), is_stopped);
+                report.old_replicas = in_parallel(THREADS, replicas, hear)?;
+            }
+            Step::Read { from, mut nodes, tails, is_stopped } => {
+                nodes.extend(tails.keys().cloned());
+                let read = |node: String| {
+                    read::read(
+                        protocol,
+                        &directories,
+                        (&from, &node, tails.get(&node).map(|it| &it[..])),
+                        is_stopped,
+                    )
+                };
                 self.old = in_parallel(THREADS, nodes, read)?;
                 report.nodes = self.old.iter().map(|(node, _)| node.clone()).collect();
             }
@@ -200,7 +222,12 @@ impl<'a> Agent<'a> {
     fn import(&mut self, plan: &Plan, mut old: Vec<String>, new: Vec<String>) -> Result<Report> {
         let directories = Directories { deployment: self.deployment, data_dir: &self.data_dir };
         let (mut report, mut chunks) = (Report::default(), by_target(std::mem::take(&mut self.chunks)));
-        for (node, chunks) in &chunks {
+        // Only the host of a group's first replica counts its rows.
+        let is_first = |node: &str| {
+            let first = self.target(node).founders().iter().next();
+            first.is_none_or(|slot| new.iter().any(|name| split(name) == Some((node, slot))))
+        };
+        for (node, chunks) in chunks.iter().filter(|(node, _)| is_first(node)) {
             let role = &self.deployment.roles[usize::from(self.target(node).position.role)].name;
             *report.moved.entry(role.clone()).or_default() +=
                 chunks.iter().map(|chunk| chunk.moved).sum::<usize>();
@@ -211,16 +238,21 @@ impl<'a> Agent<'a> {
         journal.enter(Phase::Frozen, &self.data_dir)?;
         remove(&directories.staged("")).map_err(storage_error(self.data_dir.display()))?;
         // A node that has left gets no data directory, and is listed so that it must be replaced before it rejoins.
-        let members = Vec::from_iter(new.iter().filter(|node| plan.targets.contains_key(*node)).cloned());
-        let work = members.iter().map(|node| (node, chunks.remove(node).unwrap_or_default())).collect();
-        let written = in_parallel(THREADS, work, |(node, chunks): (&String, Vec<Chunk>)| {
+        let members = Vec::from_iter(new.iter().filter(|name| plan.targets.contains_key(logical(name))));
+        let nodes = BTreeSet::from_iter(members.iter().map(|name| logical(name)));
+        let work = nodes.into_iter().map(|node| (node, chunks.remove(node).unwrap_or_default())).collect();
+        let replicas = Vec::from_iter(members.iter().filter_map(|name| Some((name, split(name)?))));
+        let written = in_parallel(THREADS, work, |(node, chunks): (&str, Vec<Chunk>)| {
             let target = self.target(node);
-            let image = target.assemble(plan, chunks)?;
-            target.write(&image, &directories.staged(node), plan.incarnation, plan.targets[node])?;
-            Ok((node.clone(), image.rows))
+            let mut image = target.assemble(plan, chunks)?;
+            let rows = std::mem::take(&mut image.rows);
+            let here = replicas.iter().filter_map(|&(_, (of, slot))| (of == node).then_some(slot));
+            target.write(image, &directories, plan, here.collect())?;
+            Ok((node.to_string(), rows))
         });
         report.rows = written?.into_iter().collect();
 
+        let new = Vec::from_iter(new.iter().flat_map(|name| directories_of(name)));
         journal.whole = old.clone();
         let is_in_the_way = |node: &&String| !old.contains(node) && self.data_dir.join(node).exists();
         old.extend(Vec::from_iter(new.iter().filter(is_in_the_way).cloned()));
@@ -231,7 +263,10 @@ impl<'a> Agent<'a> {
             .map(|position| data_dir::size_line(&self.deployment.roles[usize::from(position.role)]))
             .collect();
         journal.listed.extend(new.iter().map(|node| format!("{node} {}", plan.incarnation)));
-        (journal.old, journal.new) = (old, members);
+        for (replica, (node, _)) in &replicas {
+            journal.listed.push(format!("{replica}.{FOUNDERS} {}", self.target(node).founders().0));
+        }
+        (journal.old, journal.new) = (old, members.iter().flat_map(|name| directories_of(name)).collect());
         (journal.incarnation, journal.membership) = (plan.incarnation, plan.membership.clone());
         journal.enter(Phase::Imported, &self.data_dir)?;
         Ok(report)

@@ -12,9 +12,12 @@ use super::link::Link;
 use super::members::Members;
 use super::plan::{Plan, Planner};
 use super::read::OldNode;
+use super::replicas::{self, directories_of, logical, split};
 use crate::deploy::Deployment;
+use anabranch_core::data::StableHasher;
 use anabranch_core::link::hello::layout_hash;
 use anabranch_core::node::Protocol;
+use anabranch_core::replica::letter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -56,7 +59,7 @@ impl Service for Stopped {
     }
 }
 
-/// One `data_dir`, with the new nodes that will use it.
+/// One `data_dir`, with the new nodes and replicas that will use it.
 pub struct Host<'a> {
     new: Vec<String>,
     agent: Access<'a>,
@@ -76,7 +79,8 @@ impl<'a> Host<'a> {
         new: Option<Vec<String>>,
     ) -> Self {
         let agent = Access::Local(Mutex::new(Agent::new(protocol, deployment, data_dir)));
-        Host { new: new.unwrap_or_else(|| deployment.node_names()), agent }
+        let all = || deployment.nodes().into_iter().map(|node| deployment.node_name(node)).collect();
+        Host { new: new.unwrap_or_else(all), agent }
     }
 
     /// A `data_dir` of the process at the other end of `link`. `None` is the one in its deployment file.
@@ -106,7 +110,7 @@ pub struct Converted {
 /// The old deployment as the hosts have read it, and the plan for it.
 struct Survey {
     plan: Plan,
-    /// By host: all its old data directories, and those whose rows count.
+    /// By host: all its old data directories, and the nodes whose rows it has read, if those count.
     found: Vec<Vec<String>>,
     sources: Vec<Vec<String>>,
 }
@@ -158,7 +162,17 @@ impl<'a> Rescaling<'a> {
 
     fn id(&self) -> String {
         let (protocol, layout) = (self.protocol, layout_hash(&self.deployment.layout()));
-        format!("{} to {} {:016x} {layout:016x}", self.from, protocol.name, protocol.fingerprint)
+        let slots =
+            String::from_iter(self.deployment.groups().iter().map(|slots| format!("{:02x}", slots.0)));
+        let groups =
+            (!slots.is_empty()).then(|| format!(" with replicas {:016x}", StableHasher::of_text(0, &slots)));
+        format!(
+            "{} to {} {:016x} {layout:016x}{}",
+            self.from,
+            protocol.name,
+            protocol.fingerprint,
+            groups.unwrap_or_default()
+        )
     }
 
     /// Runs a step on all hosts at once.
@@ -212,7 +226,8 @@ impl<'a> Rescaling<'a> {
         // The same layout with other hosts is another rescale.
         let is_done = |(journal, host): (&Option<Journal>, &Host<'_>)| {
             journal.as_ref().is_some_and(|own| {
-                own.phase == Phase::Finished && own.new.iter().all(|node| host.new.contains(node))
+                let new = BTreeSet::from_iter(host.new.iter().flat_map(|name| directories_of(name)));
+                own.phase == Phase::Finished && own.new.iter().all(|node| new.contains(node))
             })
         };
         let is_finished = self.rerouted.is_empty() && journals.iter().zip(&self.hosts).all(is_done);
@@ -248,10 +263,15 @@ impl<'a> Rescaling<'a> {
         self.each(|_| Step::Freeze(self.id()))?;
         if service.is_running() && !running.plan.drained.is_empty() {
             let tables =
-                |node: &String| (node.clone(), running.plan.drained.get(node).cloned().unwrap_or_default());
+                |node: &str| (node.into(), running.plan.drained.get(node).cloned().unwrap_or_default());
+            // Any replica may be the primary, which reports under the name of the node.
+            let nodes = |host: usize| {
+                let groups = running.found[host].iter().filter_map(|name| Some(split(name)?.0));
+                BTreeSet::from_iter(groups.chain(running.sources[host].iter().map(String::as_str)))
+            };
             // A host that is idle at first may get more messages from one that is not.
             for _ in 0..2 {
-                self.each(|host| Step::Drain(running.sources[host].iter().map(tables).collect()))?;
+                self.each(|host| Step::Drain(nodes(host).into_iter().map(tables).collect()))?;
             }
         }
         service.announce("stopping");
@@ -264,8 +284,22 @@ impl<'a> Rescaling<'a> {
         })?;
         service.announce("importing");
         let mut chunks = Vec::from_iter(exported.into_iter().flat_map(|(_, chunks)| chunks));
-        let mut share =
-            |host: &Host<'_>| Vec::from_iter(chunks.extract_if(.., |chunk| host.new.contains(&chunk.target)));
+        // The last host with a replica of a node takes its chunks, and the others get copies.
+        let has = |host: &Host<'_>, chunk: &Chunk| host.new.iter().any(|name| logical(name) == chunk.target);
+        let mut later = self.hosts.iter();
+        let mut share = |host: &Host<'_>| {
+            later.next();
+            let mut share = Vec::new();
+            for chunk in std::mem::take(&mut chunks) {
+                if !has(host, &chunk) {
+                    chunks.push(chunk);
+                    continue;
+                }
+                chunks.extend(later.clone().any(|other| has(other, &chunk)).then(|| chunk.clone()));
+                share.push(chunk);
+            }
+            share
+        };
         let hosts = Vec::from_iter(self.hosts.iter().zip(found).map(|(host, old)| (host, old, share(host))));
         if let Some(chunk) = chunks.first() {
             return refused(format!("{} is on no host", chunk.target));
@@ -302,9 +336,22 @@ impl<'a> Rescaling<'a> {
                 self.deployment.name, self.from
             ));
         }
+        let heard = self.each(|host| {
+            let replicas = found[host].iter().filter_map(|name| split(name));
+            let replicas =
+                BTreeSet::from_iter(replicas.map(|(node, slot)| format!("{node}{}", letter(slot))));
+            Step::ReadReplicas {
+                from: self.from.clone(),
+                replicas: replicas.into_iter().collect(),
+                is_stopped,
+            }
+        })?;
+        let old_replicas = Vec::from_iter(heard.into_iter().map(|report| report.old_replicas));
+        let tails = replicas::choose(&old_replicas, &members, is_stopped)?;
         let reports = self.each(|host| {
-            let nodes = found[host].iter().filter(|node| !members.has_left(node)).cloned().collect();
-            Step::Read { from: self.from.clone(), nodes, is_stopped }
+            let nodes = found[host].iter().filter(|node| split(node).is_none() && !members.has_left(node));
+            let (nodes, tails) = (nodes.cloned().collect(), tails[host].clone());
+            Step::Read { from: self.from.clone(), nodes, tails, is_stopped }
         })?;
         let placed = reports
             .into_iter()
@@ -313,7 +360,7 @@ impl<'a> Rescaling<'a> {
         let nodes = Vec::from_iter(placed);
         let (protocol, deployment, from, rerouted) =
             (self.protocol, self.deployment, &*self.from, &*self.rerouted);
-        let plan = Planner {
+        let mut plan = Planner {
             protocol,
             deployment,
             from,
@@ -325,6 +372,9 @@ impl<'a> Rescaling<'a> {
             is_stopped,
         }
         .plan()?;
+        // The new parts then reject an old replica that has missed the rescale.
+        plan.incarnation =
+            old_replicas.iter().flatten().map(|it| it.incarnation).fold(plan.incarnation, u64::max);
         let mut sources = vec![Vec::new(); self.hosts.len()];
         let is_latest = |node: &&OldNode| {
             nodes.iter().all(|other| other.node != node.node || other.incarnation <= node.incarnation)

@@ -111,8 +111,8 @@ impl Directories<'_> {
                 fs::rename(staged, node_dir)?;
             }
             let file = deployment
-                .find_node(node)
-                .and_then(|position| deployment.directory_file(position, deployment.node_names().into()));
+                .find(node)
+                .and_then(|index| deployment.directory_file(index, deployment.node_names().into()));
             file.filter(|_| !membership.is_empty()).map_or(Ok(()), |file| file.keep(&membership))?;
         }
         if !journal.listed.is_empty() {
@@ -145,6 +145,7 @@ impl Directories<'_> {
                 false => remove(&self.data_dir.join(node))?,
             }
             remove(&self.data_dir.join(format!("{node}.directory")))?;
+            remove(&self.data_dir.join(format!("{node}.primary.directory")))?;
         }
         for node in journal.old.iter().filter(|node| self.stays_in_place(node)) {
             replace_files(&mut self.open_retired(node)?, &mut self.open(node)?)?;

@@ -1,20 +1,22 @@
 //! Import: assembles a new node's snapshot from the chunks of the old nodes, and writes its data directory.
 
+use super::directories::Directories;
 use super::error::{RescaleError, Result, foreign_rows, refused, storage_error};
 use super::export::Chunk;
 use super::plan::{Plan, Section};
 use super::relations::{InitialValues, empty_node};
-use crate::data_dir::{self, Program, Sampler};
+use super::replicas::replication;
+use crate::data_dir::{self, PROGRAM, Program, ROUTING, Sampler, VERSION};
 use crate::deploy::Deployment;
 use crate::wal::{FsDisk, write_note};
 use anabranch_core::code::{PUT, items, log, read_log};
 use anabranch_core::disk::Disk;
 use anabranch_core::node::{LoggedInfo, NodePosition, Protocol, TableRouting, partition_of};
+use anabranch_core::replica::{Notes, PARTS, Seed, Slots};
 use anabranch_core::value::Value;
-use anabranch_core::wal::{Log, LogOptions, claim};
+use anabranch_core::wal::{Catalog, Identity, Log, LogOptions, claim};
 use anabranch_core::wire::{Reader, WireError};
 use std::collections::{BTreeMap, HashSet};
-use std::path::Path;
 
 /// A new node.
 pub(super) struct Target<'a> {
@@ -225,24 +227,70 @@ impl Target<'_> {
         node.restore(image.pieces.into_iter().collect()).map_err(|error| self.unreadable(error))
     }
 
-    /// Writes a data directory with this image, whose next start exceeds `incarnation`.
-    pub fn write(&self, image: &Image, node_dir: &Path, incarnation: u64, is_replaced: bool) -> Result<()> {
-        let write = || -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
-            let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(node_dir)?);
-            let identity = data_dir::identity(self.protocol, self.deployment, self.position);
-            claim(&mut disk, &identity, incarnation - 1, is_replaced)?;
-            write_note(&mut disk, data_dir::VERSION, &data_dir::version(self.protocol))?;
-            image.samples.iter().try_for_each(|text| write_note(&mut disk, data_dir::ROUTING, text))?;
-            Program::of(self.protocol, self.position.role).write(&mut disk)?;
-            let (_, mut log) =
-                Log::open(disk, &identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;
-            if !image.pieces.is_empty() {
-                let snapshot = log.begin_snapshot(0, 0);
-                snapshot.write(&mut log.beside()?, |put| image.pieces.iter().for_each(|piece| put(piece)))?;
-                log.end_snapshot(snapshot);
-            }
-            Ok(log.close()?)
-        };
-        write().map_err(storage_error(self.name()))
+    /// The member slots of its replicas.
+    pub fn founders(&self) -> Slots {
+        let replicas = self.deployment.replicas_of(self.deployment.layout().index(self.position));
+        replicas.iter().filter_map(|replica| replica.slot()).collect()
     }
+
+    /// Stages the node's data directory, or else those of its replicas in the member slots `here`.
+    pub fn write(&self, image: Image, directories: &Directories<'_>, plan: &Plan, here: Slots) -> Result<()> {
+        let Target { protocol, deployment, position } = *self;
+        let (program, incarnation) = (Program::of(protocol, position.role).text(), plan.incarnation);
+        let mut notes =
+            Notes::from([(VERSION.into(), data_dir::version(protocol)), (PROGRAM.into(), program)]);
+        notes.extend(image.samples.map(|text| (ROUTING.into(), text)));
+        if here.is_empty() {
+            let identity = data_dir::identity(protocol, deployment, position);
+            return stage(
+                directories,
+                &identity,
+                (incarnation, plan.targets[&identity.node]),
+                &notes,
+                &image.pieces,
+            );
+        }
+        let mut node = empty_node(protocol, deployment, position);
+        node.restore(image.pieces.into_iter().collect()).map_err(|error| self.unreadable(error))?;
+        let (replication, catalog) = (replication()?, Catalog::of(protocol, position.role).encode());
+        let snapshots =
+            replication.seed(Seed { node, catalog, notes, incarnation, founders: self.founders() });
+        let parts = deployment.of_parts(deployment.layout().index(position));
+        for (slot, role) in here.iter().flat_map(|slot| PARTS.map(|role| (slot, role))) {
+            let part = NodePosition { role, instance: slot.into(), partition: 0 };
+            let identity = data_dir::identity(replication.protocol(), &parts, part);
+            stage(
+                directories,
+                &identity,
+                (incarnation, false),
+                &Notes::new(),
+                &snapshots[usize::from(role)],
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a data directory with the `pieces` of a snapshot, whose next start exceeds `incarnation`.
+fn stage(
+    directories: &Directories<'_>,
+    identity: &Identity,
+    (incarnation, is_replaced): (u64, bool),
+    notes: &Notes,
+    pieces: &[Vec<u8>],
+) -> Result<()> {
+    let write = || -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(&directories.staged(&identity.node))?);
+        claim(&mut disk, identity, incarnation - 1, is_replaced)?;
+        notes.iter().try_for_each(|(name, text)| write_note(&mut disk, name, text))?;
+        let (_, mut log) =
+            Log::open(disk, identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;
+        if !pieces.is_empty() {
+            let snapshot = log.begin_snapshot(0, 0);
+            snapshot.write(&mut log.beside()?, |put| pieces.iter().for_each(|piece| put(piece)))?;
+            log.end_snapshot(snapshot);
+        }
+        Ok(log.close()?)
+    };
+    write().map_err(storage_error(&identity.node))
 }

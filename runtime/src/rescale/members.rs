@@ -34,6 +34,11 @@ impl Members {
         self.0.contains_key(node)
     }
 
+    /// The lowest incarnation that a member slot accepts.
+    pub(crate) fn since(&self, node: &str) -> u64 {
+        self.0.get(node).map_or(0, |entry| entry.since)
+    }
+
     /// An incarnation that all member slots accept.
     pub(crate) fn least_incarnation(&self) -> u64 {
         self.0.values().map(|entry| entry.since).max().unwrap_or(0)
@@ -64,6 +69,8 @@ impl Members {
             let (in_file, index) = (address_in_file(deployment, position), layout.index(position));
             let (version, address) = match (self.0.get(&node), newest.address) {
                 (_, None) => (newest.version, "-".to_string()),
+                // A new group starts with the members and the addresses of the deployment file.
+                _ if deployment.roles[usize::from(position.role)].replicas > 1 => continue,
                 (Some(Entry { address: Some(is), version, .. }), _) => match in_file {
                     Some(written)
                         if written != *is && !(written.ip().is_loopback() && is.ip().is_loopback()) =>

@@ -115,7 +115,16 @@ impl Planner<'_> {
         for position in
             positions(self.deployment).filter(|position| !directory.is_absent(layout.index(*position).0))
         {
-            plan.targets.insert(self.deployment.node_name(position), self.is_replaced(&roles, position));
+            let (node, is_replaced) =
+                (self.deployment.node_name(position), self.is_replaced(&roles, position));
+            // A primary never sees `replaced()`.
+            if is_replaced && self.deployment.roles[usize::from(position.role)].replicas > 1 {
+                return refused(format!(
+                    "{node} was replaced, and cannot get replicas before it has stored something again\n  \
+                     help: run the old deployment until the node has recovered"
+                ));
+            }
+            plan.targets.insert(node, is_replaced);
         }
         Ok(plan)
     }

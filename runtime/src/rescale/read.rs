@@ -3,12 +3,14 @@
 use super::directories::Directories;
 use super::error::{RescaleError, Result, refused, storage_error};
 use super::relations::InitialValues;
-use crate::data_dir::{self, Nodes, Program, Samples, StoreError};
+use super::replicas::{logical, replication, split};
+use crate::data_dir::{self, Nodes, PROGRAM, Program, ROUTING, Samples, StoreError, VERSION, owner_protocol};
 use crate::wal::{Unlocked, read_note};
+use anabranch_core::disk::Disk;
 use anabranch_core::link::extent::Extent;
 use anabranch_core::node::Protocol;
 use anabranch_core::node::Purpose;
-use anabranch_core::wal::{self, Contents, Identity, Migrations, RebuildError};
+use anabranch_core::wal::{self, Contents, Identity, Migrations, RebuildError, Recovered};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -69,7 +71,7 @@ pub(super) struct OldRelation {
 /// What a host has stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Inventory {
-    /// The data directories of the old deployment.
+    /// The data directories of the old deployment, including those of the parts of replicas.
     pub nodes: Vec<String>,
     /// The lines of all membership files.
     pub membership: Vec<String>,
@@ -88,12 +90,14 @@ pub(super) fn inventory(directories: &Directories<'_>, from: &str) -> Result<Inv
             if !text.starts_with('#') || crate::wal::unsummed(&text).is_some() {
                 found.membership.extend(text.lines().filter(|line| !line.starts_with('#')).map(String::from));
             }
-        } else if Name::parse(&name).is_some() && path.join("node").exists() {
+        } else if Name::parse(logical(&name)).is_some() && path.join("node").exists() {
             let owner =
                 wal::owner(&mut Unlocked(path.clone())).map_err(|error| unopened(&name, error.into()))?;
-            if owner.deployment == deployment.name && owner.protocol == from {
+            if owner.deployment == deployment.name
+                && owner.protocol == owner_protocol(from, split(&name).is_some())
+            {
                 found.nodes.push(name);
-            } else if deployment.find_node(&name).is_some() {
+            } else if deployment.find_node(logical(&name)).is_some() {
                 return refused(format!(
                     "{} belongs to the deployment `{}` of `{}`, not to `{}` of `{from}`\n  \
                      help: name the deployment file with which it ran, or move the directory away",
@@ -113,32 +117,51 @@ fn unopened(node: &str, error: StoreError) -> RescaleError {
     RescaleError::Open(node.to_string(), Box::new(error))
 }
 
-/// Reads one data directory. If the node `is_stopped`, also checks that its state is final.
-pub(super) fn read(
-    protocol: &dyn Protocol,
+/// Reads the WAL of a data directory, which it locks if the node `is_stopped`.
+pub(super) fn recover(
     directories: &Directories<'_>,
     (from, node): (&str, &str),
     is_stopped: bool,
-) -> Result<(OldNode, Contents)> {
-    let (deployment, node_dir) = (directories.deployment, directories.data_dir.join(node));
-    let name = Name::parse(node).expect("the inventory has only names of nodes");
-    let failed = |error: StoreError| unopened(node, error);
-    let mut disk = match is_stopped {
-        true => directories.open(node).map_err(|error| failed(error.into()))?,
-        false => Box::new(Unlocked(node_dir.clone())),
-    };
+) -> Result<(Box<dyn Disk>, Recovered)> {
+    let mut unlocked = Unlocked(directories.data_dir.join(node));
     let identity = Identity {
-        deployment: deployment.name.clone(),
-        protocol: from.into(),
+        deployment: directories.deployment.name.clone(),
+        protocol: owner_protocol(from, split(node).is_some()),
         node: node.into(),
         catalog: Vec::new(),
     };
-    let recovered = if is_stopped {
-        wal::read(&mut disk, &identity)
+    let (recovered, disk): (_, Box<dyn Disk>) = if is_stopped {
+        let mut disk = directories.open(node).map_err(|error| unopened(node, error.into()))?;
+        (wal::read(&mut disk, &identity), disk)
     } else {
-        Unlocked(node_dir.clone()).recover(&identity)
+        (unlocked.recover(&identity), Box::new(unlocked))
     };
-    let recovered = recovered.map_err(|error| failed(error.into()))?;
+    Ok((disk, recovered.map_err(|error| unopened(node, error.into()))?))
+}
+
+/// Reads a node, or a replica with the `tail` of its group's log. If it `is_stopped`, also checks that its state is
+/// final.
+pub(super) fn read(
+    protocol: &dyn Protocol,
+    directories: &Directories<'_>,
+    (from, node, tail): (&str, &str, Option<&[u8]>),
+    is_stopped: bool,
+) -> Result<(OldNode, Contents)> {
+    let (deployment, node_dir) = (directories.deployment, directories.data_dir.join(node));
+    let name = Name::parse(logical(node)).expect("the inventory has only names of nodes");
+    let failed = |error: StoreError| unopened(node, error);
+    let (mut disk, recovered) = recover(directories, (from, node), is_stopped)?;
+    let (recovered, notes) = if tail.is_some() {
+        replication()?.read(recovered, tail).map_err(|error| RescaleError::Rebuild(node.into(), error))?
+    } else {
+        let mut notes = BTreeMap::new();
+        for name in [PROGRAM, VERSION, ROUTING] {
+            let text = read_note(&mut disk, name).map_err(|error| failed(error.into()))?;
+            notes.extend(text.map(|text| (name.to_string(), text)));
+        }
+        (recovered, notes)
+    };
+    let note = |name: &str| notes.get(name).map(String::as_str);
     let list = Nodes::of(directories.data_dir).map_err(storage_error(directories.data_dir.display()))?;
     if is_stopped && recovered.is_uncertain() {
         return Err(RescaleError::Rebuild(node.into(), RebuildError::Uncertain));
@@ -148,7 +171,7 @@ pub(super) fn read(
 
     let (tables, initial) = (protocol.tables.clone(), InitialValues::of(protocol, deployment, name.instance));
     let is_table = |relation: &str| tables.iter().any(|table| table.name == relation && table.durable);
-    let mut program = Program::read(&mut disk).map_err(|error| failed(error.into()))?;
+    let mut program = Program::parse(note(PROGRAM)).map_err(|error| failed(error.into()))?;
     let migrations = Migrations::of(protocol, program.wholes.get(&name.role).unwrap_or(&name.role));
     let contents = recovered.contents(&migrations, &is_table, &|relation, column, schema| {
         initial.encoded(&name.role, relation, column, schema)
@@ -169,13 +192,11 @@ pub(super) fn read(
         let purpose = contents.catalog.purpose(relation);
         (relation.to_string(), OldRelation { purpose, rows: rows.iter().len(), digest })
     });
-    let version = read_note(&mut disk, data_dir::VERSION).map_err(|error| failed(error.into()))?;
-    let is_same_version = version == Some(data_dir::version(protocol));
+    let is_same_version = note(VERSION) == Some(&data_dir::version(protocol));
     program.is_sharded |= is_same_version && protocol.is_sharded;
-    let samples = Samples::read(&mut disk).map_err(|error| failed(error.into()))?;
     let old = OldNode {
-        samples,
-        node: node.into(),
+        samples: Samples::parse(note(ROUTING)),
+        node: logical(node).into(),
         host: 0,
         size: list.instances(&name.role).zip(list.partitions(&name.role)),
         incarnation,

@@ -16,8 +16,8 @@ pub struct Rescale {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
-    /// The new deployment file, with other partitions, another plan or more shards
-    #[arg(long, value_name = "NEW.toml", conflicts_with = "partitions", required_unless_present_any = ["partitions", "agent"])]
+    /// The new deployment file, with other partitions, another plan, more shards or other `replicas`; by default the same file, once edited
+    #[arg(long, value_name = "NEW.toml", conflicts_with = "partitions")]
     pub to: Option<PathBuf>,
     /// Where the nodes run; without it, they are stopped and on this machine
     #[arg(long, value_enum, requires = "to", conflicts_with = "partitions")]
@@ -43,10 +43,10 @@ pub struct Rescale {
     #[arg(long)]
     pub keep_foreign_rows: bool,
     /// Only check that the data can be converted; the nodes keep running
-    #[arg(long, requires = "to", conflicts_with_all = ["undo", "partitions"])]
+    #[arg(long, conflicts_with_all = ["undo", "partitions"])]
     pub check: bool,
     /// Return to the old deployment, unless a new node has started
-    #[arg(long, requires = "to", conflicts_with = "partitions")]
+    #[arg(long, conflicts_with = "partitions")]
     pub undo: bool,
     /// Carry out the steps on standard input
     #[arg(long, hide = true, conflicts_with_all = ["to", "partitions"])]

@@ -10,7 +10,7 @@ use anabranch::core::machine::{Machine, PIECE, Pieces, whole};
 use anabranch::core::node::{Broken, Node};
 use anabranch::core::replica::{Bug, Notes};
 use anabranch::core::wal::{RebuildError, Upgrade};
-use anabranch::core::wire::Reader;
+use anabranch::core::wire::{Reader, WireError};
 use anabranch::{Bytes, Data, Req};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -26,6 +26,14 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether a standby accepts it in the epoch `current`, after `record`.
+    pub fn follows(&self, current: u64, record: u64) -> bool {
+        match self {
+            Command::Takeover { previous, .. } => *previous == current,
+            Command::Records { epoch, first, .. } => *epoch == current && *first == record + 1,
+        }
+    }
+
     pub fn weight(&self) -> u64 {
         128 + if let Command::Records { bytes, .. } = self { bytes.len() as u64 } else { 0 }
     }
@@ -103,6 +111,17 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Takes the durable events that a node has replayed, as WAL entries.
+pub fn take_events(node: &mut dyn Node) -> Result<Option<Bytes>, WireError> {
+    let (events, mut entries, mut start) = (node.take_replayed_events(), Vec::new(), 0);
+    for end in events.ends {
+        let mut row = Reader::new(&events.bytes[std::mem::replace(&mut start, end as usize)..start]);
+        log(&mut entries, row.varint()?, PUT);
+        entries.extend_from_slice(row.rest());
+    }
+    Ok((!entries.is_empty()).then(|| entries.into()))
+}
+
 /// Stops the standby. Any other action would make it differ from the others.
 fn unreadable<T>(error: RebuildError) -> T {
     let message = format!(
@@ -123,29 +142,23 @@ impl Standby {
     }
 
     fn execute(&self, state: &mut State, command: &Command) -> Result<(), RebuildError> {
+        let current = match command {
+            Command::Records { epoch, .. } if self.member.has(Bug::Unfenced) => *epoch,
+            _ => state.epoch,
+        };
         match command {
-            Command::Takeover { previous, epoch, primary } if *previous == state.epoch => {
+            _ if !command.follows(current, state.record) => {}
+            Command::Takeover { epoch, primary, .. } => {
                 state.upgrade = Arc::new(self.upgrade(&primary.catalog)?);
                 (state.epoch, state.primary) = (*epoch, Some(Primary::clone(primary)));
             }
-            Command::Records { epoch, first, last, delivered, notes, bytes }
-                if (*epoch == state.epoch || self.member.has(Bug::Unfenced))
-                    && *first == state.record + 1 =>
-            {
+            Command::Records { last, delivered, notes, bytes, .. } => {
                 state.upgrade.replay(bytes, &mut *state.node)?;
                 state.record = *last;
                 state.notes.extend(notes.iter().cloned());
                 while state.events.pop_front_if(|(record, _)| *record <= *delivered).is_some() {}
-                let (events, mut entries, mut start) = (state.node.take_replayed_events(), Vec::new(), 0);
-                for end in events.ends {
-                    let mut row =
-                        Reader::new(&events.bytes[std::mem::replace(&mut start, end as usize)..start]);
-                    log(&mut entries, row.varint()?, PUT);
-                    entries.extend_from_slice(row.rest());
-                }
-                state.events.extend((!entries.is_empty()).then(|| (*last, entries.into())));
+                state.events.extend(take_events(&mut *state.node)?.map(|entries| (*last, entries)));
             }
-            _ => {}
         }
         Ok(())
     }

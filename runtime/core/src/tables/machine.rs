@@ -110,6 +110,10 @@ impl<M: Machine> Runner<M> {
     pub fn machine(&self) -> &M {
         &self.machine
     }
+    /// Takes the machine.
+    pub fn into_machine(self) -> M {
+        self.machine
+    }
     /// Starts to keep a history of the commands of this shard.
     pub fn record_history(&mut self, shard: Shard) {
         self.recorder =

@@ -168,6 +168,11 @@ impl Planner<'_> {
                         "two hosts have a data directory of {node}\n  help: remove the one with which the node does not run"
                     ));
                 }
+                [one, other, ..] if one.node_dir.file_name() != other.node_dir.file_name() => {
+                    return refused(format!(
+                        "{node} has data both with and without replicas\n  help: move away the data directories with which it does not run"
+                    ));
+                }
                 [latest, ..] => nodes.push(latest),
                 [] if is_waiting => {}
                 [] => return refused(format!("the deployment has no data directory of {node}{GATHER}")),
