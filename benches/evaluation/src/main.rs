@@ -86,6 +86,7 @@ fn parts() -> Vec<Part> {
         Part::new("durability", "chain", durability::chain),
         Part::new("failover", "multi_paxos", failover::run),
         Part::new("replicas", "failover", replicas::outage::failover),
+        Part::new("replicas", "cut_off", replicas::outage::cut_off),
         Part::new("replicas", "handover", replicas::outage::handover),
         Part::new("replicas", "cpu", replicas::cpu),
         Part::new("replicas", "etcd", replicas::against_etcd),

@@ -3,17 +3,20 @@
 
 use super::stores::in_rules::protocol;
 use crate::Context;
-use crate::findings::thousands;
+use crate::findings::{Status, thousands};
+use crate::peers::programs::{are_installed, output};
 use crate::peers::server::{Server, free_ports};
 use anabranch::client::{LoadClient, LoadOptions};
 use anabranch::control::Control;
 use anabranch::core::{data::Data, node::NodeIndex, replica::ReplicaStatus};
 use anabranch::deploy::{Deployment, NodeProcess};
 use anyhow::{Context as _, Result, anyhow, ensure};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,19 +26,54 @@ const JOINER: u8 = 3;
 /// The load lasts this long before an event, and after it.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// A description, and the signal to the primary. Without a signal, a replica joins.
-type Event = (&'static str, Option<Signal>);
+/// The group id of the first replica while it may be cut off. Packet filters find its sockets by it.
+const GROUP: u32 = 4242;
+
+/// What happens to the primary, unless a replica joins.
+#[derive(Clone, Copy, PartialEq)]
+enum Event {
+    Signal(Signal),
+    CutOff,
+    Join,
+}
+
+const FAILOVER: &str =
+    "`replicas = 3`: no response to 32 clients (required: 1 s with 100,000 rows; target: 0.4 s)";
 
 pub fn failover(context: &mut Context<'_>) -> Result<()> {
-    context.findings.notes.push("a primary that is cut off is not measured: that needs namespaces".into());
-    let title = "`replicas = 3`: no response to 32 clients (required: 1 s with 100,000 rows; target: 0.4 s)";
-    let (killed, paused) = (Some(Signal::SIGKILL), Some(Signal::SIGSTOP));
-    run(context, title, 32, [("The primary is killed", killed), ("The primary is paused", paused)])
+    let (killed, paused) = (Event::Signal(Signal::SIGKILL), Event::Signal(Signal::SIGSTOP));
+    run(context, FAILOVER, 32, &[("The primary is killed", killed), ("The primary is paused", paused)])
+}
+
+/// Runs on a thread with a network namespace of its own, so that its packet filters affect nothing else.
+pub fn cut_off(context: &mut Context<'_>) -> Result<()> {
+    let in_namespace = || {
+        if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
+            context.findings.status = Status::Skipped(format!("a network namespace needs root: {error}"));
+        } else if are_installed(context, &["nft", "setpriv"]) {
+            output(Command::new("ip").args(["link", "set", "lo", "up"]))?;
+            run(context, FAILOVER, 32, &[("The primary is cut off", Event::CutOff)])?;
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| scope.spawn(in_namespace).join().expect("it does not panic"))
 }
 
 pub fn handover(context: &mut Context<'_>) -> Result<()> {
-    let events = [("The primary gets SIGTERM", Some(Signal::SIGTERM)), ("A replica joins", None)];
-    run(context, "`replicas = 3`: no response to 4 clients (target: 50 ms)", 4, events)
+    let events =
+        [("The primary gets SIGTERM", Event::Signal(Signal::SIGTERM)), ("A replica joins", Event::Join)];
+    run(context, "`replicas = 3`: no response to 4 clients (target: 50 ms)", 4, &events)
+}
+
+/// The filters that drop all packets of the first replica, which listens at `port`.
+fn filters(port: u16) -> String {
+    format!(
+        "table inet cut {{
+            set ports {{ type inet_service; flags dynamic; elements = {{ {port} }}; }}
+            chain out {{ type filter hook output priority 0; meta skgid {GROUP} add @ports {{ tcp sport }}; }}
+            chain in {{ type filter hook input priority 0; tcp sport @ports drop; tcp dport @ports drop; }}
+        }}"
+    )
 }
 
 /// The deployment as the replica in `slot` knows it. In that of the joiner, it has the place of the third founder.
@@ -64,14 +102,19 @@ struct Hosts<'a> {
     root: &'a Path,
     ports: [u16; 4],
     servers: [Option<Server>; 4],
+    is_filtered: bool,
 }
 
 impl Hosts<'_> {
     fn start(&mut self, slot: u8) -> Result<()> {
         let (at, ports) = (usize::from(slot), self.ports.map(|port| port.to_string()).join(" "));
         self.servers[at] = None;
-        let args = format!("replica-node {slot} {ports}");
-        let server = Server::start(self.root, self.ports[at], &std::env::current_exe()?, &args)?;
+        let (mut program, mut args) = (std::env::current_exe()?, format!("replica-node {slot} {ports}"));
+        if self.is_filtered && slot == 0 {
+            args = format!("--regid {GROUP} --keep-groups /proc/{}/exe {args}", std::process::id());
+            program = "setpriv".into();
+        }
+        let server = Server::start(self.root, self.ports[at], &program, &args)?;
         self.servers[at].insert(server).wait_until_listening()
     }
 
@@ -107,9 +150,11 @@ impl Hosts<'_> {
     }
 
     /// Returns once another replica is the primary, or the new one votes.
-    fn disturb(&mut self, signal: Option<Signal>) -> Result<()> {
-        if let Some(signal) = signal {
+    fn disturb(&mut self, event: Event) -> Result<()> {
+        if let Event::Signal(signal) = event {
             self.signal(signal)?;
+        } else if event == Event::CutOff {
+            output(Command::new("nft").arg(filters(self.ports[0])))?;
         } else {
             self.start(JOINER)?;
             let address = SocketAddr::from(([127, 0, 0, 1], self.ports[usize::from(JOINER)]));
@@ -120,16 +165,20 @@ impl Hosts<'_> {
         self.first().wait_until(|| {
             let status = self.status(1)?;
             let has_failed_over = status.primary.is_some_and(|slot| slot != 0);
-            ensure!(signal.map_or(status.voting.contains(JOINER), |_| has_failed_over), "{status:?}");
+            ensure!(
+                if event == Event::Join { status.voting.contains(JOINER) } else { has_failed_over },
+                "{status:?}"
+            );
             Ok(())
         })
     }
 
-    fn restore(&mut self, signal: Option<Signal>) -> Result<()> {
-        match signal {
-            Some(Signal::SIGSTOP) => self.signal(Signal::SIGCONT)?,
-            Some(_) => self.start(0)?,
-            None => {
+    fn restore(&mut self, event: Event) -> Result<()> {
+        match event {
+            Event::Signal(Signal::SIGSTOP) => self.signal(Signal::SIGCONT)?,
+            Event::Signal(_) => self.start(0)?,
+            Event::CutOff => _ = output(Command::new("nft").arg("delete table inet cut"))?,
+            Event::Join => {
                 self.control(self.status(0)?.primary.unwrap_or(0))?.set_replica(JOINER, None)?;
                 self.settle()?;
                 self.servers[usize::from(JOINER)] = None;
@@ -161,29 +210,37 @@ fn write(client: &mut LoadClient, rows: u64, clients: usize, ends: impl Fn(u64) 
     Ok(longest)
 }
 
-fn run(context: &mut Context<'_>, title: &'static str, clients: usize, events: [Event; 2]) -> Result<()> {
+fn run(
+    context: &mut Context<'_>,
+    title: &'static str,
+    clients: usize,
+    events: &[(&str, Event)],
+) -> Result<()> {
+    let is_filtered = events.iter().any(|(_, event)| *event == Event::CutOff);
     for rows in [100_000, 1_000_000] {
         context.progress.step(&format!("loading {rows} rows"));
         let data = context.options.data_directory()?;
-        let mut hosts = Hosts { root: data.path(), ports: free_ports()?, servers: Default::default() };
+        let mut hosts =
+            Hosts { root: data.path(), ports: free_ports()?, servers: Default::default(), is_filtered };
         (0..JOINER).try_for_each(|slot| hosts.start(slot))?;
         let founders = deployment(hosts.root, &hosts.ports, 0);
         let mut client = LoadClient::connect(protocol(), &founders, LoadOptions::default())?;
         write(&mut client, rows, 1024, |sent| sent >= rows)?;
         hosts.settle()?;
-        for (name, signal) in events {
+        for &(name, event) in events {
             context.progress.step(name);
             let mut silent_ms = Vec::<u64>::new();
             for _ in 0..context.options.effort().store_rounds {
                 let until = Instant::now() + MARGIN;
                 write(&mut client, rows, clients, |_| Instant::now() >= until)?;
                 let silent = std::thread::scope(|scope| {
-                    let event = scope.spawn(|| hosts.disturb(signal).inspect(|_| std::thread::sleep(MARGIN)));
-                    let silent = write(&mut client, rows, clients, |_| event.is_finished());
-                    event.join().expect("it does not panic").and(silent)
+                    let disturbance =
+                        scope.spawn(|| hosts.disturb(event).inspect(|_| std::thread::sleep(MARGIN)));
+                    let silent = write(&mut client, rows, clients, |_| disturbance.is_finished());
+                    disturbance.join().expect("it does not panic").and(silent)
                 });
                 // A paused process must be continued even after an error.
-                let restored = hosts.restore(signal);
+                let restored = hosts.restore(event);
                 silent_ms.push(silent?.as_millis() as u64);
                 restored?;
             }
