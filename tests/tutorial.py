@@ -111,6 +111,13 @@ class Reader:
             if "VIOLATION: `two_guests" not in self.run(line, status=1):
                 raise SystemExit("the model checker does not find the bug")
             self.write("src/lib.rs", rules)
+        elif line.endswith("kill -9 PID"):
+            output = self.log.with_name("server.log").read_text()
+            pids = re.findall(r"office\.0a is listening .*\(process (\d+)\)", output)
+            self.run(line.replace("PID", pids[-1]))
+        elif line == "rm -r data":
+            self.stop_servers()
+            self.run(line)
         elif line.startswith("anabranch scale"):
             self.stop_servers()
             print(self.run(line))
