@@ -615,7 +615,7 @@ impl Driver {
         if now >= self.tend_at {
             self.tend_at = now + Duration::from_secs(1);
             self.host.outside.store.iter_mut().for_each(Store::tend);
-            self.tend_replica();
+            self.tend_replica()?;
         }
         if !self.remote.shared.ready.load(Ordering::Relaxed) && self.is_ready() {
             self.remote.shared.ready.store(true, Ordering::Release);

@@ -20,6 +20,7 @@ pub(crate) use unlocked::Unlocked;
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::wal::{Batch, Log, LogOptions};
 use journal::SharedJournal;
+pub(crate) use server::sync_linked;
 use server::{Job, Jobs, Member, News, Server};
 use std::fs::File;
 use std::io::{self, Write};

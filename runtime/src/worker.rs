@@ -41,7 +41,10 @@ pub(crate) fn token(owner: usize, number: usize) -> Token {
 }
 
 /// Starts a thread that may run a node's code, with the stack of a main thread.
-pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+pub(crate) fn spawn<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
     std::thread::Builder::new().name(name.into()).stack_size(8 << 20).spawn(work)
 }
 

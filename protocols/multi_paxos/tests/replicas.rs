@@ -160,10 +160,16 @@ fn timers_calls_messages_events_and_state_machines_fail_over() {
         let client = Client::connect(&*protocol, cluster.deployment()).await.expect("connect");
         let client = client.with_timeout(Duration::from_secs(3));
         for (round, node) in (0..).zip([1, 0, 1].map(NodeIndex)) {
+            let primary = healthy(&*protocol, &cluster, node).await;
+            // The first primary loses its event file, so it must exit before its group forgets any event.
+            let file = data.join("events").join(cluster.deployment().node_name(primary) + ".events");
+            if round == 0 {
+                std::fs::remove_file(file).expect("its event file");
+            }
             for n in 20 * round..20 * round + 20 {
                 call(&client, "add", &[number(n)]).await;
             }
-            let primary = healthy(&*protocol, &cluster, node).await;
+            until("the primary's exit", || (round > 0 || cluster.ended(primary)).then_some(())).await;
             cluster.crash(primary);
             let Value::Tuple(total) = call(&client, "total", &[]).await else { panic!("a reply is a tuple") };
             assert_eq!(total[0], number((0..20 * round + 20).map(|n| 2 * n).sum()));

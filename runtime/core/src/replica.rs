@@ -242,7 +242,7 @@ pub struct ReplicaStatus {
     pub is_primary: bool,
     /// The primary's member slot, if this replica hears from it.
     pub primary: Option<u8>,
-    /// The number of takeovers.
+    /// The incarnation of the latest primary. It rises with each takeover.
     pub epoch: u64,
     /// The last record that this replica has replayed.
     pub record: u64,

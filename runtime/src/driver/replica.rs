@@ -6,6 +6,7 @@ use crate::calls::Calling;
 use crate::data_dir::{Sampler, Store};
 use crate::metrics::{DiskStats, NodeStats};
 use crate::replicas::Local;
+use crate::wal::sync_linked;
 use anabranch_core::host::{Config, Host};
 use anabranch_core::node::Node;
 use anabranch_core::replica::{Duty, Promoted, ReplicaStatus, Slots, letter};
@@ -13,6 +14,7 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// A graceful stop waits this long at most for another replica to take over.
@@ -40,6 +42,7 @@ pub(crate) struct Primary {
     incarnations: Incarnations,
     /// Must be fsynced before the group forgets durable events.
     event_file: Option<Arc<File>>,
+    syncing: Option<JoinHandle<io::Result<()>>>,
     /// The last record whose events may be forgotten, or else the one before the primary's first.
     delivered: u64,
     promote_at: Duration,
@@ -47,7 +50,28 @@ pub(crate) struct Primary {
 
 impl Primary {
     pub fn new(local: Arc<Local>, incarnations: Incarnations, event_file: Option<Arc<File>>) -> Primary {
-        Primary { local, incarnations, event_file, delivered: 0, promote_at: Duration::ZERO }
+        Primary { local, incarnations, event_file, syncing: None, delivered: 0, promote_at: Duration::ZERO }
+    }
+
+    /// Lets the group forget the events up to `record`, once the event file is fsynced. After a failure the replica
+    /// must exit, so that a primary writes them again: a later fsync might succeed without them.
+    fn forget_events(&mut self, record: u64) -> io::Result<()> {
+        if let Some(thread) = self.syncing.take_if(|thread| thread.is_finished()) {
+            let synced = thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
+            synced.map_err(|error| io::Error::other(format!("the event file cannot be fsynced: {error}")))?;
+        }
+        if record > self.delivered && self.syncing.is_none() {
+            self.delivered = record;
+            let (replica, file) = (self.local.replica.clone(), self.event_file.clone());
+            match file {
+                Some(file) => {
+                    let sync = move || sync_linked(&file).map(|()| replica.forget_events(record));
+                    self.syncing = Some(crate::worker::spawn("events", sync)?);
+                }
+                None => replica.forget_events(record),
+            }
+        }
+        Ok(())
     }
 }
 
@@ -181,7 +205,7 @@ impl Driver {
     }
 
     /// Runs once a second.
-    pub(super) fn tend_replica(&mut self) {
+    pub(super) fn tend_replica(&mut self) -> io::Result<()> {
         let world = &self.host.outside;
         if let (Some((local, Some(role))), Some(store)) = (&world.replica, &world.store) {
             let mut known = local.known();
@@ -190,20 +214,7 @@ impl Driver {
                 (None, (store.disk_stats(), store.warning()));
         }
         // The host has delivered the events of all records that it has seen committed.
-        let Some(primary) = self.primary.as_mut().filter(|primary| world.committed > primary.delivered)
-        else {
-            return;
-        };
-        primary.delivered = world.committed;
-        let (replica, record) = (primary.local.replica.clone(), primary.delivered);
-        match primary.event_file.clone() {
-            Some(file) => {
-                _ = crate::worker::spawn("events", move || {
-                    _ = file.sync_data().map(|()| replica.forget_events(record))
-                })
-            }
-            None => replica.forget_events(record),
-        }
+        self.primary.as_mut().map_or(Ok(()), |primary| primary.forget_events(world.committed))
     }
 
     /// A replica is ready once it votes, and has caught up with a primary. It then stays ready without the others.

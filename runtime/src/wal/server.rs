@@ -238,7 +238,7 @@ fn write_beside(
 }
 
 /// Fsyncs a file. Fails if the file has been deleted.
-fn sync_linked(file: &File) -> io::Result<()> {
+pub(crate) fn sync_linked(file: &File) -> io::Result<()> {
     match file.metadata()?.nlink() {
         0 => Err(io::Error::other(
             "it was removed; a start writes the rows since the last snapshot to a new one",
