@@ -166,6 +166,8 @@ struct Pending {
     /// The instance that the caller specified.
     named: Option<u32>,
     sent: bool,
+    /// The position of the frame that it was last sent in.
+    frame: u64,
     resend: bool,
     watched: bool,
     /// Kept for retries and redirects.
@@ -703,9 +705,10 @@ impl<S: Sock> Client<S> {
         // The fast path of `send`, inlined before the request is stored.
         let remote = self.remote(node);
         let sent = remote.takes() && remote.waiting.is_empty() && !traced && self.thread.is_none();
+        let mut frame = 0;
         if sent {
             self.remote(node).stream.headed(&[], false);
-            self.write(ticket, tag, node, &args);
+            frame = self.write(ticket, tag, node, &args);
         }
         let fresh = Pending {
             token,
@@ -713,6 +716,7 @@ impl<S: Sock> Client<S> {
             node,
             named: if let To::Instance(instance) = to { Some(instance) } else { None },
             sent,
+            frame,
             resend,
             watched,
             args,
@@ -870,8 +874,9 @@ impl<S: Sock> Client<S> {
             thread.unsure.remove(&(number, node));
         }
         self.remote(node).stream.headed(&head, false);
-        self.write(ticket, tag, node, &args);
-        self.pending_mut(ticket).expect("seen above").sent = true;
+        let frame = self.write(ticket, tag, node, &args);
+        let pending = self.pending_mut(ticket).expect("seen above");
+        (pending.sent, pending.frame) = (true, frame);
     }
 
     /// Sends the requests that wait for `node`, as far as its queue has room.
@@ -884,15 +889,16 @@ impl<S: Sock> Client<S> {
         }
     }
 
+    /// Appends a request to a node's stream, and returns the position of its frame.
     #[inline]
-    fn write(&mut self, Ticket { window, number }: Ticket, tag: u16, node: u32, args: &Bytes) {
+    fn write(&mut self, Ticket { window, number }: Ticket, tag: u16, node: u32, args: &Bytes) -> u64 {
         let (low, soft) = (self.windows[window].first, FRAME.min(self.frame_bytes));
         let remote = self.remote(node);
         let stream = &mut remote.stream;
         if stream.open_len() > 0 && stream.open_len() + args.len() + 64 > soft {
             stream.close(false);
         }
-        let fresh = stream.open_len() == 0;
+        let (fresh, frame) = (stream.open_len() == 0, stream.next_seq());
         let payload = stream.payload(Kind::Requests);
         if fresh {
             payload.extend_from_slice(&low.to_le_bytes());
@@ -908,6 +914,7 @@ impl<S: Sock> Client<S> {
             stream.close(false);
         }
         remote.dirty = true;
+        frame
     }
 
     #[inline(always)]

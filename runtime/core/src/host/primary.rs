@@ -8,11 +8,13 @@ use super::links::With;
 use super::{Environment, Host};
 use crate::link::frame::{Header, Kind};
 use crate::link::hello::Refusal;
+use crate::link::stream::Stream;
 use crate::node::NodeIndex;
 use std::time::Duration;
 
-/// A primary that hands over stops ticking once its clients have been quiet for this long, or after the second time.
-const QUIET: Duration = Duration::from_millis(5);
+/// A primary that hands over stops ticking once it has responded to all requests. Other nodes may respond instead, so it
+/// also stops once its clients have been quiet for this long, or after the second time.
+const QUIET: Duration = Duration::from_millis(25);
 const LAST_TICK: Duration = Duration::from_millis(250);
 /// It waits this long at most for its last outputs.
 const LAST_OUTPUT: Duration = Duration::from_secs(1);
@@ -65,35 +67,45 @@ impl<O: Environment> Host<O> {
     /// Prepares to hand over to another replica. Call it after each round, until it returns true.
     ///
     /// Clients are told to keep their further requests for the next primary, and those in flight get their responses.
+    /// Once it has returned true, the host must be dropped: clients then know which requests it has never taken.
     pub fn hand_over(&mut self, to: Option<u8>, now: Duration) -> bool {
         let seen = self.counters.requests_in + self.counters.replies_out;
         self.standing = match self.standing {
             Standing::Serving => {
                 self.standing = Standing::Leaving { to, since: now, active_at: now, traffic: seen };
-                self.refer_clients(now);
+                let referral = self.referral().expect("it is leaving").encode();
+                self.tell_clients(|_| Header::side(Kind::Reject), &referral, now);
                 self.standing
             }
             Standing::Leaving { since, active_at, traffic, .. } => {
                 let is_held = self.net.clients.iter().any(|client| client.stream.holds());
                 let active_at = if is_held || traffic != seen { now } else { active_at };
-                match now >= (active_at + QUIET).min(since + LAST_TICK) {
+                let has_responded = self.counters.requests_in == self.counters.replies_out;
+                match has_responded || now >= (active_at + QUIET).min(since + LAST_TICK) {
                     true => Standing::Draining { to, since },
                     false => Standing::Leaving { to, since, active_at, traffic: seen },
                 }
             }
             other => other,
         };
-        match self.standing {
+        let is_done = match self.standing {
             Standing::Draining { since, .. } => self.held() == 0 || now >= since + LAST_OUTPUT,
             standing => standing.is_suspended(),
+        };
+        if is_done {
+            let bye = |stream: &Stream| Header { ack: stream.last_begun(), ..Header::side(Kind::Bye) };
+            self.tell_clients(bye, &[], now);
         }
+        is_done
     }
 
-    fn refer_clients(&mut self, now: Duration) {
-        let Some(referral) = self.referral().map(|refusal| refusal.encode()) else { return };
-        for number in Vec::from_iter(self.net.clients.iter().filter_map(|client| client.link)) {
-            if let Some(link) = self.net.links.get_mut(number) {
-                link.conn.push(Header::side(Kind::Reject), &referral);
+    /// Sends a frame to each client, after its released responses.
+    fn tell_clients(&mut self, header: impl Fn(&Stream) -> Header, payload: &[u8], now: Duration) {
+        let all = self.net.clients.iter().filter_map(|client| Some((client.link?, header(&client.stream))));
+        for (number, header) in Vec::from_iter(all) {
+            self.flush(number, now);
+            if let Some(link) = self.net.links.get_mut(number).filter(|link| !link.conn.blocked) {
+                link.conn.push(header, payload);
                 self.flush(number, now);
             }
         }

@@ -448,6 +448,17 @@ impl Stream {
         self.received
     }
 
+    /// The last frame of which anything was processed.
+    pub(crate) fn last_begun(&self) -> u64 {
+        self.received + u64::from(self.offset > 0)
+    }
+
+    /// The position of the open frame, or else of the next one.
+    #[inline]
+    pub(crate) fn next_seq(&self) -> u64 {
+        self.last_seq + 1
+    }
+
     /// The number of bytes received but not yet acknowledged.
     #[inline]
     pub(crate) fn unacknowledged_bytes(&self) -> usize {

@@ -40,6 +40,20 @@ impl<S: Sock> Client<S> {
         self.cut_off(node, now, |_| true);
     }
 
+    /// Handles the end of a primary that has taken no frame after `taken`. The requests in those wait for the next one.
+    pub(super) fn handed_over(&mut self, node: usize, taken: u64, now: Duration) {
+        let mut untaken = Vec::new();
+        for ticket in self.tickets(self.window_of(node as u32)) {
+            let Some(pending) = self.pending_mut(ticket) else { continue };
+            if pending.node == node as u32 && pending.sent && !pending.resend && pending.frame > taken {
+                pending.sent = false;
+                untaken.push(ticket.number);
+            }
+        }
+        self.remote(node as u32).waiting.splice(..0, untaken);
+        self.lost(node, now);
+    }
+
     /// Retries or fails the requests that were sent to `node` and match `which`, since no response will arrive.
     fn cut_off(&mut self, node: usize, now: Duration, which: impl Fn(&Pending) -> bool) {
         let name = self.remote(node as u32).name.clone();

@@ -173,6 +173,10 @@ impl<S: Sock> Client<S> {
                         return Err(LinkError::violation("acknowledges what was not sent"));
                     }
                 }
+                (_, Kind::Bye) if remote.is_leaving => {
+                    self.handed_over(node, header.ack, now);
+                    return Err(LinkError::Stopped);
+                }
                 (_, Kind::Bye) => return Err(LinkError::Stopped),
                 (phase, kind) => {
                     return Err(LinkError::Violation(format!("unexpected {kind:?} while {phase:?}").into()));
