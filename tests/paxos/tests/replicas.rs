@@ -35,10 +35,12 @@ anabranch::protocol! {
         pass(req, key, value, n, k) @ me <~ access(req, key, value), sent(n, k);
     }
     at store {
-        #[allow(unused)]
         table taken(sender: u64 => number: u64);
+        #[allow(unused)]
+        table gaps(sender: u64, number: u64);
         durable table data(key: u64 => value: u64);
         taken(n, k) <+ pass(_, _, _, n, k);
+        gaps(n, k) <+ pass(_, _, _, n, k), if k != taken[n].map_or(0, |last| last + 1);
         data(key, max(value)) <+ pass(_, key, Some(value), _, _);
         reply access(req, data[key]) <~ pass(req, key, _, _, _);
     }

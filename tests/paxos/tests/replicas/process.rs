@@ -197,7 +197,7 @@ impl Process {
             let (host, due_ms) = &mut self.hosts[number];
             match duty {
                 Some(Duty::Standby(primary)) => host.stand_by(primary, now),
-                Some(duty) if duty == Duty::Halt || self.epoch == 0 => host.stand_by(None, now),
+                Some(duty) if duty == Duty::Halt && run.halts || self.epoch == 0 => host.stand_by(None, now),
                 Some(Duty::Serve) => host.serve(now),
                 _ => {}
             }

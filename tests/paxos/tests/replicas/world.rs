@@ -29,6 +29,8 @@ struct Epoch {
 pub struct Run {
     pub protocol: &'static dyn Protocol,
     pub bug: Option<Bug>,
+    /// Whether a primary that hears from no majority stops serving. Safety must not depend on that.
+    pub halts: bool,
     pub layout: Arc<Layout>,
     pub slots: Slots,
     pub net: Rc<RefCell<Net>>,
@@ -78,7 +80,7 @@ impl Run {
         self.count("failovers", inherited > 0);
     }
 
-    /// A primary has run a round, and so has taken at most one `ordered` batch.
+    /// A primary has run a round. Its `ordered` batches must come from one sender, which no other primary has heard.
     pub fn ran(&mut self, key: (NodeIndex, u64), records: Vec<Vec<u8>>, committed: u64, node: &dyn Node) {
         let is_deposed = self.epochs.range(key..(key.0, u64::MAX)).count() > 1;
         self.count("records of deposed primaries", is_deposed && !records.is_empty());
@@ -90,7 +92,8 @@ impl Run {
             let is_shared =
                 self.epochs.iter().any(|(at, it)| *at != key && it.taken.is_some_and(|it| it.0 == id.0));
             let before = self.epochs.get_mut(&key).expect("a primary").taken.replace(id);
-            let follows = before == Some(id) || id == before.map_or((id.0, 0), |last| (last.0, last.1 + 1));
+            let follows =
+                before.is_none_or(|last| last.0 == id.0) && node.some_rows("gaps", 0, 1) == Some(vec![]);
             self.check("ordered", follows && !is_shared, || format!("{key:?} took {id:?} after {before:?}"));
             self.count("ordered batches", before != Some(id));
         }
@@ -170,7 +173,9 @@ pub fn run(protocol: &'static dyn Protocol, bug: Option<Bug>, seed: u64) -> Run 
     let (nodes, slots) = (protocol.roles.len(), Slots::first(if seed % 4 == 3 { 5 } else { 3 }));
     let (layout, rng, history) = (Arc::new(Layout::of(&vec![1; nodes])), Rng::new(seed), Recorder::new(5));
     let (net, now_ms, epochs, violations, counts) = Default::default();
-    let mut run = Run { protocol, bug, layout, slots, net, rng, now_ms, epochs, violations, counts, history };
+    let halts = seed % 2 == 1;
+    let mut run =
+        Run { protocol, bug, halts, layout, slots, net, rng, now_ms, epochs, violations, counts, history };
     let replicas = (0..nodes as u32).flat_map(|node| slots.iter().map(move |it| NodeIndex(node).replica(it)));
     let mut machines = BTreeMap::from_iter(replicas.map(|index| (index, Machine::default())));
     let mut clients = CLIENTS.map(|NodeIndex(session)| {
