@@ -3,6 +3,7 @@
 //! A program that uses `anabranch-cli` needs only that crate's feature `replicas`. Any other program calls [`provide`]
 //! before it starts nodes. `docs/internals/replicas.md` has the design and the safety argument.
 
+mod encoding;
 mod leader;
 mod member;
 mod part;

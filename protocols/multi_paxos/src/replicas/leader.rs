@@ -6,8 +6,9 @@
 use super::member::{Member, Shared};
 use super::standby::{Command, Primary, catalog_hash};
 use anabranch::Data;
-use anabranch::core::replica::{Bug, Duty, ReplicaStatus, SLOTS, Slots};
+use anabranch::core::replica::{Bug, Duty, ReplicaStatus, SLOTS, STANDBY, Slots};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// All times are in milliseconds. Replicas report to each other at this interval.
 const REPORT: u64 = 100;
@@ -16,6 +17,8 @@ const LIVE: u64 = 350;
 const FRESH: u64 = 220;
 /// A command or a transfer of leadership is repeated after this time.
 const RETRY: u64 = 300;
+/// A primary serves this long at most while its successor makes a spare node, which is kept twice as long.
+const PREPARE: u64 = 1000;
 /// The preferred member must keep up for this long before the primary hands over to it.
 const STABLE: u64 = 10_000;
 
@@ -31,6 +34,9 @@ pub struct Report {
     is_healthy: bool,
     is_primary: bool,
     is_stopping: bool,
+    /// The member that is asked to make a spare node, and whether the sender has one.
+    successor: Option<u8>,
+    has_spare: bool,
 }
 
 /// What the proposer's tables show.
@@ -77,6 +83,10 @@ pub struct Leader {
     attempts: u64,
     /// The member to which the primary hands over, and then transfers its leadership.
     successor: Option<u8>,
+    /// Until when the primary waits for its successor's spare node.
+    hand_over_at: u64,
+    /// Until when this replica expects to take over.
+    spare_until: u64,
 }
 
 impl Leader {
@@ -91,12 +101,17 @@ impl Leader {
 
     pub fn promoted(&mut self) {
         (self.token, self.previous, self.successor, self.has_seen_primary) = (None, None, None, true);
+        self.spare_until = 0;
         self.report_soon();
     }
 
     /// Whether the tables must be read although no report is due, because something waits for them.
     pub fn is_waiting(&self) -> bool {
-        self.leading.is_some() && !self.is_confirmed
+        self.leading.is_some() && (!self.is_confirmed || self.successor.is_some())
+    }
+
+    pub fn wants_spare(&self) -> bool {
+        self.now < self.spare_until
     }
 
     /// Records the round of the ballot with which the proposer leads. Returns whether that has changed.
@@ -124,6 +139,8 @@ impl Shared {
             is_healthy: self.healthy == [true; 3],
             is_primary: self.wal.as_ref().is_some_and(|wal| !wal.is_fenced) && self.leader.is_confirmed,
             is_stopping: self.is_stopping,
+            successor: self.leader.successor.filter(|_| self.wal.is_some()),
+            has_spare: self.has_spare,
         }
     }
 
@@ -145,7 +162,20 @@ impl Shared {
             leader.successor =
                 leader.successor.filter(|_| self.progress.primary.is_some_and(|it| it.0 == slot));
         }
-        self.leader.has_seen_primary |= self.primary(member).is_some();
+        let primary = self.primary(member).and_then(|primary| self.leader.heard(primary, FRESH));
+        let is_successor = primary.map(|report| report.successor == Some(slot));
+        self.leader.has_seen_primary |= is_successor.is_some();
+        if is_successor == Some(true) {
+            self.leader.spare_until = now + 2 * PREPARE;
+        }
+        if self.leader.wants_spare() != self.has_spare {
+            member.is_spare_due.store(true, Ordering::Relaxed);
+            (member.setup.wake)(Some(STANDBY));
+        }
+        let leader = &mut self.leader;
+        if leader.successor.is_some_and(|to| leader.heard(to, LIVE).is_none_or(|report| report.has_spare)) {
+            leader.hand_over_at = 0;
+        }
     }
 
     /// The member slot of the current epoch's primary, if it is known to run.
@@ -191,9 +221,10 @@ impl Shared {
     }
 
     pub fn hand_over(&mut self, member: &Member, to: Option<u8>) {
-        if self.wal.is_some() {
+        if self.wal.is_some() && self.leader.successor.is_none() {
             let to = to.filter(|&slot| slot != member.setup.slot && self.fit(slot).is_some());
             self.leader.successor = to.or_else(|| self.best(member));
+            self.leader.hand_over_at = self.leader.successor.map_or(0, |_| self.leader.now + PREPARE);
         }
     }
 
@@ -201,13 +232,11 @@ impl Shared {
         self.wal.is_none() && (self.leader.leading.is_none() || self.best(member).is_none())
     }
 
-    pub fn duty(&mut self, member: &Member) -> Duty {
-        if self.is_stopping && self.leader.successor.is_none() {
-            self.hand_over(member, None);
-        }
+    pub fn duty(&self, member: &Member) -> Duty {
         let leader = &self.leader;
+        let leaves = (leader.successor.is_some() || self.is_stopping) && leader.now >= leader.hand_over_at;
         match &self.wal {
-            Some(_) if leader.successor.is_some() || self.is_stopping => Duty::HandOver(leader.successor),
+            Some(_) if leaves => Duty::HandOver(leader.successor),
             Some(wal) if wal.is_fenced => Duty::Standby(self.primary(member)),
             Some(_) if leader.is_confirmed || member.has(Bug::Unfenced) || member.has(Bug::StaleReads) => {
                 Duty::Serve
@@ -324,7 +353,6 @@ impl Shared {
             }
             _ if let Some(to) = self.preferred(member).filter(is_stable) => {
                 self.hand_over(member, Some(to));
-                member.wake_primary();
             }
             _ => {}
         }

@@ -26,6 +26,8 @@ pub struct Member {
     pub is_due: AtomicBool,
     /// The standby is sending or receiving a snapshot.
     pub is_transferring: AtomicBool,
+    /// The standby must make its [spare node](State::spare), or drop it.
+    pub is_spare_due: AtomicBool,
 }
 
 /// Whoever needs both this lock and that of the standby's state takes this one second.
@@ -37,6 +39,7 @@ pub struct Shared {
     pub healthy: [bool; 3],
     pub removed: Slots,
     pub is_stopping: bool,
+    pub has_spare: bool,
     /// Present while this replica runs the node.
     pub wal: Option<Wal>,
     pub leader: Leader,
@@ -94,8 +97,8 @@ impl Wal {
 impl Member {
     pub fn new(setup: ReplicaSetup) -> Member {
         let catalog = Catalog::of(&*setup.protocol, setup.node.position.role).encode().into();
-        let (shared, is_due, is_transferring) = Default::default();
-        Member { setup, catalog, shared, is_due, is_transferring }
+        let (shared, is_due, is_transferring, is_spare_due) = Default::default();
+        Member { setup, catalog, shared, is_due, is_transferring, is_spare_due }
     }
 
     pub fn shared(&self) -> MutexGuard<'_, Shared> {
@@ -144,6 +147,17 @@ impl Member {
         self.shared().state.upgrade()
     }
 
+    /// Makes or drops the spare node. That takes long, so it runs in a round of the standby.
+    pub fn update_spare(&self) {
+        let Some(state) = self.state() else { return };
+        let (mut state, is_wanted) = (lock(&state), self.shared().leader.wants_spare());
+        state.spare = is_wanted.then(|| state.spare.take().unwrap_or_else(|| state.node.fork()));
+        let mut shared = self.shared();
+        shared.has_spare = is_wanted;
+        shared.leader.report_at = 0;
+        self.wake_proposer();
+    }
+
     /// Records the standby's progress. A standby that recovers passes through its earlier states again.
     pub fn advance(&self, state: &State) {
         let shared = &mut *self.shared();
@@ -187,7 +201,7 @@ impl Replica for Member {
     }
 
     fn may_stall(&self) -> bool {
-        self.is_transferring.load(Ordering::Relaxed)
+        self.is_transferring.load(Ordering::Relaxed) || self.is_spare_due.load(Ordering::Relaxed)
     }
 
     fn status(&self) -> ReplicaStatus {
@@ -199,13 +213,16 @@ impl Replica for Member {
     }
 
     fn hand_over(&self, to: Option<u8>) {
-        self.shared().hand_over(self, to);
-        self.wake_primary();
+        let mut shared = self.shared();
+        shared.hand_over(self, to);
+        shared.leader.report_at = 0;
+        self.wake_proposer();
     }
 
     fn stop(&self) -> bool {
         let mut shared = self.shared();
         if !std::mem::replace(&mut shared.is_stopping, true) {
+            shared.hand_over(self, None);
             shared.leader.report_soon();
             self.wake_proposer();
             self.wake_primary();
@@ -219,15 +236,16 @@ impl Replica for Member {
 
     fn promote(&self) -> Option<Promoted> {
         let state = self.state()?;
-        let state = lock(&state);
+        let mut state = lock(&state);
         let token = self.shared().leader.token;
         state.primary.as_ref().filter(|primary| Some(primary.token) == token)?;
-        let mut node = state.node.fork();
+        let mut node = state.spare.take().unwrap_or_else(|| state.node.fork());
         for (_, entries) in &state.events {
             node.replay(&mut Reader::new(entries)).expect("a node reads its own events");
         }
         let (mut shared, record) = (self.shared(), state.record);
         shared.leader.promoted();
+        shared.has_spare = false;
         let (appended, submitted, committed) = (record, record, record);
         shared.wal = Some(Wal { epoch: state.epoch, appended, submitted, committed, ..Wal::default() });
         self.wake_proposer();

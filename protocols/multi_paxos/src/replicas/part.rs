@@ -173,6 +173,9 @@ impl Node for Part {
             self.member.shared().healthy[usize::from(self.role)] = !self.is_recovering;
         }
         if self.role == STANDBY {
+            if self.member.is_spare_due.swap(false, Ordering::Relaxed) {
+                self.member.update_spare();
+            }
             let is_transferring = self.has_rows("sent_upto") || self.node.incoming_snapshot_bytes() > 0;
             self.member.is_transferring.store(is_transferring, Ordering::Relaxed);
         } else if self.role == PROPOSER && !self.node.deferred() {
@@ -181,7 +184,9 @@ impl Node for Part {
         Ok(())
     }
     fn has_input(&self) -> bool {
-        self.node.has_input() || self.role == PROPOSER && self.member.is_due.load(Ordering::Acquire)
+        self.node.has_input()
+            || self.role == PROPOSER && self.member.is_due.load(Ordering::Acquire)
+            || self.role == STANDBY && self.member.is_spare_due.load(Ordering::Relaxed)
     }
     fn next_due_ms(&mut self) -> Option<u64> {
         self.node.next_due_ms().into_iter().chain((self.role == PROPOSER).then_some(self.report_at)).min()

@@ -3,6 +3,7 @@
 //! **Invariant.** It accepts records only from the primary of the current epoch, and only in sequence. So a takeover
 //! fences all earlier primaries, and any command may be submitted again.
 
+use super::encoding::Encoding;
 use super::member::Member;
 use anabranch::core::code::{PUT, log};
 use anabranch::core::data::StableHasher;
@@ -78,6 +79,8 @@ pub struct Header {
 
 pub struct State {
     pub node: Box<dyn Node>,
+    /// A copy of `node` that also replays the records. It lets a handover end without a fork.
+    pub spare: Option<Box<dyn Node>>,
     pub epoch: u64,
     pub primary: Option<Primary>,
     pub origin: u64,
@@ -92,6 +95,8 @@ pub struct Standby {
     member: Arc<Member>,
     /// The member reads it too, to start a primary.
     state: Arc<Mutex<State>>,
+    /// A copy serves only to write a snapshot, and executes no commands.
+    is_copy: bool,
 }
 
 thread_local! {
@@ -132,10 +137,6 @@ fn unreadable<T>(error: RebuildError) -> T {
 }
 
 impl Standby {
-    fn new(member: Arc<Member>, state: State) -> Standby {
-        Standby { member, state: Arc::new(Mutex::new(state)) }
-    }
-
     fn upgrade(&self, written: &[u8]) -> Result<Upgrade, RebuildError> {
         let setup = &self.member.setup;
         Upgrade::new(written, &*setup.protocol, setup.node.position.role, &*self.member.empty_node())
@@ -154,6 +155,10 @@ impl Standby {
             }
             Command::Records { last, delivered, notes, bytes, .. } => {
                 state.upgrade.replay(bytes, &mut *state.node)?;
+                if let Some(spare) = &mut state.spare {
+                    state.upgrade.replay(bytes, &mut **spare)?;
+                    spare.take_replayed_events();
+                }
                 state.record = *last;
                 state.notes.extend(notes.iter().cloned());
                 while state.events.pop_front_if(|(record, _)| *record <= *delivered).is_some() {}
@@ -183,10 +188,18 @@ impl Default for Standby {
         let member = MEMBER.with_borrow(Clone::clone).expect("only a replica's part creates a standby");
         let (notes, events, upgrade) = Default::default();
         let node = member.empty_node();
-        let standby = Standby::new(
-            member,
-            State { node, epoch: 0, primary: None, origin: 0, record: 0, notes, events, upgrade },
-        );
+        let state = State {
+            node,
+            spare: None,
+            epoch: 0,
+            primary: None,
+            origin: 0,
+            record: 0,
+            notes,
+            events,
+            upgrade,
+        };
+        let standby = Standby { member, state: Arc::new(Mutex::new(state)), is_copy: false };
         standby.member.adopt(&standby.state, false);
         standby
     }
@@ -197,7 +210,8 @@ impl Clone for Standby {
         let state = lock(&self.state);
         let (primary, notes, events) = (state.primary.clone(), state.notes.clone(), state.events.clone());
         let (node, upgrade) = (state.node.fork(), state.upgrade.clone());
-        Standby::new(self.member.clone(), State { node, primary, notes, events, upgrade, ..*state })
+        let state = State { node, spare: None, primary, notes, events, upgrade, ..*state };
+        Standby { member: self.member.clone(), state: Arc::new(Mutex::new(state)), is_copy: true }
     }
 }
 
@@ -228,9 +242,10 @@ impl Machine for Standby {
             events: state.events.clone().into(),
         };
         header.encode(&mut head);
-        let mut pieces = vec![Bytes::from(head)];
-        state.node.snapshot(&mut |piece| pieces.push(Bytes::copy_from_slice(piece)));
-        (pieces.iter().map(|piece| piece.len()).sum(), pieces.into_iter())
+        drop(state);
+        let (length, node) =
+            Encoding::new(if self.is_copy { self.state.clone() } else { self.clone().state });
+        (head.len() + length, [Bytes::from(head)].into_iter().chain(node))
     }
 
     fn load(image: &[u8]) -> Option<Standby> {
