@@ -238,10 +238,13 @@ impl Scaled {
             files.iter().map(|path| (path, std::fs::read_to_string(path).expect("a text"))).collect();
         let protocol = |name: &str| {
             let declared = format!("protocol {name};");
-            let (_, text) =
-                texts.iter().find(|(_, text)| text.contains(&declared)).expect("a protocol's file");
-            let mut found = anabranch_lang::parse_file(text).into_iter().filter_map(|f| f.outcome.protocol);
-            (found.find(|p| p.name == name).expect("a protocol"), Items::of_file(text))
+            // A build script may also mention the declaration.
+            let mut files = texts.iter().filter(|(_, text)| text.contains(&declared));
+            let found = files.find_map(|(_, text)| {
+                let mut all = anabranch_lang::parse_file(text).into_iter().filter_map(|f| f.outcome.protocol);
+                Some((all.find(|p| p.name == name)?, Items::of_file(text)))
+            });
+            found.expect("a protocol's file")
         };
         let value_of = |text: &str, key: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(key)?.trim().strip_prefix('='));

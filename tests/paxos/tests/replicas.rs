@@ -46,22 +46,23 @@ anabranch::protocol! {
     }
 }
 
-/// Runs `least` seeds, and more until all that is `wanted` has happened, and all else that the runs count.
+/// Runs `least` seeds, and more until all that is `wanted` has happened, and each kind of fault.
 fn survives(protocol: &'static dyn Protocol, least: u64, wanted: &[&'static str]) {
-    let mut counts =
-        BTreeMap::from_iter(wanted.iter().chain(&["handovers", "lost disks"]).map(|&it| (it, 0)));
+    let faults =
+        ["failovers", "handovers", "lost disks", "lost writes", "snapshot transfers", "snapshots of WALs"];
+    let mut counts = BTreeMap::new();
     let is_covered = (0..least + 20).any(|seed| {
         let run = run(protocol, None, seed);
         assert!(run.violations.is_empty(), "seed {seed}: {:#?}", run.violations);
         run.counts.into_iter().for_each(|(what, count)| *counts.entry(what).or_insert(0) += count);
-        seed + 1 >= least && counts.values().all(|&count| count > 0)
+        seed + 1 >= least && wanted.iter().chain(&faults).all(|what| counts.get(what) > Some(&0))
     });
     assert!(is_covered, "{counts:#?}");
 }
 
 #[test]
 fn a_replicated_store_is_linearizable() {
-    survives(single::protocol(), 4, &["snapshots of WALs"]);
+    survives(single::protocol(), 4, &["records of deposed primaries"]);
 }
 
 #[test]
