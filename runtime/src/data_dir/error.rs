@@ -295,6 +295,16 @@ impl fmt::Display for StoreError {
 }
 
 fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, node_dir: &Path) -> fmt::Result {
+    if let Some(replica) = crate::deploy::replicas::replica_of(node) {
+        return write!(
+            f,
+            "{} is outdated: {replica} has been removed from its group, or has run with later data\n  \
+             help: if `anabranch place --running` has removed it, give this host the new deployment file, and delete \
+             the data directories `{replica}*`\n  \
+             help: if it is still a member, run `anabranch replace DEPLOYMENT {replica}`",
+            node_dir.display()
+        );
+    }
     if by == anabranch_core::host::DEPLOYMENT {
         return write!(
             f,

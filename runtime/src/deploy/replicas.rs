@@ -12,6 +12,12 @@ use std::net::SocketAddr;
 /// What follows a replica's name in the names of its parts, by role. The standby's directory has the replica's name.
 pub(crate) const SUFFIXES: [&str; 3] = [".proposer", ".acceptor", ""];
 
+/// The replica's name, if `name` is that of a replica or of one of its parts. Only those end in a letter.
+pub(crate) fn replica_of(name: &str) -> Option<&str> {
+    let replica = SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix))?;
+    replica.ends_with(|last: char| last.is_ascii_lowercase()).then_some(replica)
+}
+
 impl RoleDeployment {
     /// A role without partitions, replicas or addresses.
     pub fn new(name: &str, instances: u32) -> RoleDeployment {

@@ -5,7 +5,7 @@ use super::error::{RescaleError, Result, refused, storage_error};
 use super::members::Members;
 use super::read::{Name, recover};
 use crate::data_dir::{self, Nodes};
-use crate::deploy::replicas::SUFFIXES;
+use crate::deploy::replicas::{SUFFIXES, replica_of};
 use anabranch_core::replica::{Replication, SLOTS, letter};
 use anabranch_core::wal::OpenError;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub(super) fn replication() -> Result<&'static dyn Replication> {
 
 /// The node and the member slot in the name of a replica, or of one of its data directories.
 pub(super) fn split(name: &str) -> Option<(&str, u8)> {
-    let replica = SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix))?;
+    let replica = replica_of(name)?;
     let found = (0..SLOTS).find_map(|slot| Some((replica.strip_suffix(letter(slot))?, slot)));
     found.filter(|(node, _)| Name::parse(node).is_some())
 }
@@ -75,7 +75,7 @@ pub(super) fn read_replica(
             }
         });
     }
-    let (replication, [_, acceptor, standby]) = (replication()?, parts.try_into().ok().expect("three parts"));
+    let (replication, [_, acceptor, standby]) = (replication()?, parts.try_into().expect("three parts"));
     let log_end = acceptor.and_then(|acceptor| {
         let log_end =
             replication.log_end(acceptor, standby?).map_err(|error| format!("{replica}: {error}"))?;

@@ -103,7 +103,7 @@ pub(super) fn steps(change: &Change<'_>, original: &DeploymentFile, copy: Option
         let name = deployment.node_name(node) + if node.slot().is_some() { "*" } else { "" };
         moves.entry((from, &to.0)).or_default().push(name);
     }
-    for role in resized {
+    for role in &resized {
         println!(
             "`{role}` had addresses for another number of nodes: if it has data, run `anabranch rescale`"
         );
@@ -114,7 +114,9 @@ pub(super) fn steps(change: &Change<'_>, original: &DeploymentFile, copy: Option
              {path} --running` while a majority of each group's present replicas runs"
         );
     }
-    if moves.is_empty() && (copy.is_none() || (regroups && !changes_ports)) {
+    // A rescale moves the data of all roles.
+    let is_rescaled = !resized.is_empty() && deployment.has_replicas();
+    if is_rescaled || moves.is_empty() && (copy.is_none() || (regroups && !changes_ports)) {
         return;
     }
     println!("if the deployment has run:");

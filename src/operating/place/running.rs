@@ -138,7 +138,10 @@ impl<'a> Groups<'a> {
     fn step(&self, node: NodeIndex) -> Result<(NodeIndex, &'static str)> {
         let (mut control, status) = self.find(node)?;
         let ReplicaStatus { is_primary, primary, present, voting, live, .. } = status;
-        ensure!(is_primary, "no primary responds: start a majority of the present replicas");
+        ensure!(
+            is_primary,
+            "no primary responds yet; if that lasts, start a majority of the present replicas"
+        );
         let slots = |test: &dyn Fn(u8) -> bool| Slots::from_iter((0..SLOTS).filter(|&slot| test(slot)));
         let address = |slot: u8| self.wanted.get(&node.replica(slot)).copied();
         let wanted = slots(&|slot| address(slot).is_some());
