@@ -50,7 +50,7 @@ fn control_plane(dir: &Workdir) -> [Server; 4] {
 }
 
 #[test]
-#[ignore = "needs kube-apiserver, kube-controller-manager, kubectl and etcd; CI runs it"]
+#[ignore = "needs kube-apiserver, kube-controller-manager, kubectl and etcd; `.ci/campaigns` runs it"]
 fn installations_coexist_and_are_updated_one_instance_at_a_time() {
     let dir = shop();
     if !dir.attempt("which kube-apiserver kube-controller-manager kubectl etcd openssl").0 {

@@ -226,7 +226,7 @@ fn bad_input_is_refused_before_anything_is_built() {
 }
 
 #[test]
-#[ignore = "compiles a crate; CI runs it"]
+#[ignore = "compiles a crate; `.ci/campaigns` runs it"]
 fn a_crate_is_scaled_and_its_plan_is_kept() {
     let dir = Dir::with_crate("whole");
     dir.write("src/lib.rs", "mod rules;\n");
