@@ -111,11 +111,13 @@ pub struct Joint<K, E> {
     /// For each table, the number of keys with rows. This is a fast path: tables for rare cases are usually empty, but
     /// probed often.
     keys: [u32; MOST],
+    /// The number of rows of each table that can have several under a key.
+    rows: [usize; MOST],
 }
 
 impl<K, E> Default for Joint<K, E> {
     fn default() -> Self {
-        Joint { slots: Slots::default(), keys: [0; MOST] }
+        Joint { slots: Slots::default(), keys: [0; MOST], rows: [0; MOST] }
     }
 }
 
@@ -131,17 +133,17 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
     fn spot<const N: usize>(&self, key: &K) -> Option<usize> {
         if self.keys[N] == 0 { None } else { self.slots.spot(key) }
     }
-    /// Returns table `N`'s part for `key`, and creates the entry if necessary. The caller must leave the part
-    /// non-empty.
+    /// Returns table `N`'s part for `key`, which is created if necessary, and its row count. The caller must leave
+    /// the part non-empty.
     #[inline(always)]
-    fn make<const N: usize>(&mut self, key: K) -> &mut E::Part
+    fn make<const N: usize>(&mut self, key: K) -> (&mut E::Part, &mut usize)
     where
         E: Has<N>,
     {
         let at = self.slots.make(key);
         let part = Has::<N>::part_mut(self.slots.entry_mut(at));
         self.keys[N] += u32::from(part.is_nothing());
-        part
+        (part, &mut self.rows[N])
     }
     /// Applies the removal `take` to a part, and frees the entry if it becomes empty.
     #[inline(always)]
@@ -267,10 +269,10 @@ impl<'a, K: Hash + Eq + Clone, V: Clone + 'a, E: Has<N, Part = Option<V>>, const
     pub fn iter(self) -> impl Iterator<Item = (&'a K, &'a V)> {
         self.0.iter().filter_map(|(k, e)| Some((k, e.part().as_ref()?)))
     }
-    /// Counts the rows, by scanning the map.
+    /// The number of rows.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
-        self.iter().count()
+        self.0.keys::<N>()
     }
 }
 
@@ -280,7 +282,7 @@ impl<'a, K: Hash + Eq + Clone, V: Clone + 'a, E: Has<N, Part = Option<V>>, const
     /// See [`Map::insert`].
     #[inline(always)]
     pub fn insert(self, key: K, value: V) -> Option<V> {
-        self.0.make::<N>(key).replace(value)
+        self.0.make::<N>(key).0.replace(value)
     }
     /// See [`Map::try_insert`].
     #[inline(always)]
@@ -290,7 +292,7 @@ impl<'a, K: Hash + Eq + Clone, V: Clone + 'a, E: Has<N, Part = Option<V>>, const
     /// See [`Map::try_insert_with`].
     #[inline(always)]
     pub fn try_insert_with(self, key: K, make: impl FnOnce() -> V) -> Option<&'a V> {
-        match self.0.make::<N>(key) {
+        match self.0.make::<N>(key).0 {
             Some(value) => Some(value),
             gap => {
                 *gap = Some(make());
@@ -333,10 +335,10 @@ impl<'a, K: Hash + Eq + Clone, S: Hash + Eq + Clone + 'a, E: Has<N, Part = Group
     pub fn iter(self) -> impl Iterator<Item = (&'a K, &'a S)> {
         self.0.iter().flat_map(|(k, e)| e.part().iter().map(move |s| (k, s)))
     }
-    /// Counts the rows, by scanning the map.
+    /// The number of rows.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
-        self.0.iter().map(|(_, e)| e.part().len()).sum()
+        self.0.rows[N]
     }
 }
 
@@ -351,22 +353,27 @@ impl<K: Hash + Eq + Clone, S: Hash + Eq + Clone, E: Has<N, Part = Group<S>>, con
     /// See [`Multi::insert_sized`](super::Multi::insert_sized).
     #[inline(always)]
     pub fn insert_sized(self, key: K, row: S) -> Option<usize> {
-        self.0.make::<N>(key).insert_sized(row)
+        let (group, rows) = self.0.make::<N>(key);
+        group.insert_sized(row).inspect(|_| *rows += 1)
     }
     /// See [`Multi::remove`](super::Multi::remove).
     #[inline(always)]
     pub fn remove(self, key: &K, row: &S) -> bool {
-        self.0.take::<N, _>(key, |group| group.remove(row)).unwrap_or(false)
+        self.remove_sized(key, row).is_some()
     }
     /// See [`Multi::remove_sized`](super::Multi::remove_sized).
     #[inline(always)]
     pub fn remove_sized(self, key: &K, row: &S) -> Option<usize> {
-        self.0.take::<N, _>(key, |group| group.remove(row).then(|| group.len()))?
+        let left = self.0.take::<N, _>(key, |group| group.remove(row).then(|| group.len()))??;
+        self.0.rows[N] -= 1;
+        Some(left)
     }
     /// See [`Multi::remove_group`](super::Multi::remove_group).
     #[inline(always)]
     pub fn remove_group(self, key: &K) -> Group<S> {
-        self.0.take::<N, _>(key, std::mem::take).unwrap_or_default()
+        let group: Group<S> = self.0.take::<N, _>(key, std::mem::take).unwrap_or_default();
+        self.0.rows[N] -= group.len();
+        group
     }
 }
 
@@ -398,10 +405,10 @@ impl<'a, K: Hash + Eq + Clone, T: Integer + 'a, E: Has<N, Part = RangeSet<T>>, c
     pub fn iter(self) -> impl Iterator<Item = (&'a K, (T,))> {
         self.0.iter().flat_map(|(k, e)| e.part().iter().map(move |n| (k, (n,))))
     }
-    /// Counts the rows, by scanning the map.
+    /// The number of rows.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
-        self.0.iter().map(|(_, e)| e.part().len()).sum()
+        self.0.rows[N]
     }
 }
 
@@ -409,28 +416,37 @@ impl<K: Hash + Eq + Clone, T: Integer, E: Has<N, Part = RangeSet<T>>, const N: u
     /// See [`Ranges::insert`](super::Ranges::insert).
     #[inline(always)]
     pub fn insert(self, key: K, row: (T,)) -> bool {
-        self.0.make::<N>(key).insert(row.0)
+        let (set, rows) = self.0.make::<N>(key);
+        let is_new = set.insert(row.0);
+        *rows += usize::from(is_new);
+        is_new
     }
     /// See [`Ranges::insert_sized`](super::Ranges::insert_sized).
     #[inline(always)]
     pub fn insert_sized(self, key: K, row: (T,)) -> Option<usize> {
-        let set = self.0.make::<N>(key);
-        set.insert(row.0).then(|| set.len())
+        let (set, rows) = self.0.make::<N>(key);
+        set.insert(row.0).then(|| set.len()).inspect(|_| *rows += 1)
     }
     /// See [`Ranges::remove`](super::Ranges::remove).
     #[inline(always)]
     pub fn remove(self, key: &K, row: &(T,)) -> bool {
-        self.0.take::<N, _>(key, |set| set.remove(row.0)).unwrap_or(false)
+        let was_there = self.0.take::<N, _>(key, |set| set.remove(row.0)).unwrap_or(false);
+        self.0.rows[N] -= usize::from(was_there);
+        was_there
     }
     /// See [`Ranges::remove_sized`](super::Ranges::remove_sized).
     #[inline(always)]
     pub fn remove_sized(self, key: &K, row: &(T,)) -> Option<usize> {
-        self.0.take::<N, _>(key, |set| set.remove(row.0).then(|| set.len()))?
+        let left = self.0.take::<N, _>(key, |set| set.remove(row.0).then(|| set.len()))??;
+        self.0.rows[N] -= 1;
+        Some(left)
     }
     /// See [`Ranges::remove_group`](super::Ranges::remove_group).
     #[inline(always)]
     pub fn remove_group(self, key: &K) -> RangeSet<T> {
-        self.0.take::<N, _>(key, std::mem::take).unwrap_or_default()
+        let set: RangeSet<T> = self.0.take::<N, _>(key, std::mem::take).unwrap_or_default();
+        self.0.rows[N] -= set.len();
+        set
     }
 }
 
@@ -510,10 +526,10 @@ impl<
     pub fn iter<P: Splits<K, S>>(self) -> impl Iterator<Item = (P, &'a V)> + use<'a, K, S, V, E, N, P> {
         self.0.iter().flat_map(|(k, e)| e.part().iter().map(move |(s, v)| (P::join(k, s), v)))
     }
-    /// Counts the rows, by scanning the map.
+    /// The number of rows.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
-        self.0.iter().map(|(_, e)| e.part().len()).sum()
+        self.0.rows[N]
     }
 }
 
@@ -529,7 +545,10 @@ impl<
     /// See [`Map::insert`].
     #[inline(always)]
     pub fn insert<P: Splits<K, S>>(self, key: P, value: V) -> Option<V> {
-        self.0.make::<N>(key.head()).insert(key.tail(), value)
+        let (pairs, rows) = self.0.make::<N>(key.head());
+        let old = pairs.insert(key.tail(), value);
+        *rows += usize::from(old.is_none());
+        old
     }
     /// See [`Map::try_insert`].
     #[inline(always)]
@@ -539,12 +558,17 @@ impl<
     /// See [`Map::try_insert_with`].
     #[inline(always)]
     pub fn try_insert_with<P: Splits<K, S>>(self, key: P, make: impl FnOnce() -> V) -> Option<&'a V> {
-        self.0.make::<N>(key.head()).try_insert_with(key.tail(), make)
+        let (pairs, rows) = self.0.make::<N>(key.head());
+        let old = pairs.try_insert_with(key.tail(), make);
+        *rows += usize::from(old.is_none());
+        old
     }
     /// See [`Map::remove`].
     #[inline(always)]
     pub fn remove<P: Splits<K, S>>(self, key: &P) -> Option<V> {
-        self.0.take::<N, _>(&key.head(), |pairs| pairs.remove(&key.tail()))?
+        let old = self.0.take::<N, _>(&key.head(), |pairs| pairs.remove(&key.tail()))??;
+        self.0.rows[N] -= 1;
+        Some(old)
     }
 }
 
