@@ -261,6 +261,18 @@ pub enum Answer {
     Redirect(u32),
 }
 
+impl Answer {
+    /// Its number on the wire: 0 for a reply, 1 for a refusal, and 2 for a redirect.
+    #[inline]
+    pub(crate) fn kind(&self) -> u8 {
+        match self {
+            Answer::Reply(_) => 0,
+            Answer::Refuse(_) => 1,
+            Answer::Redirect(_) => 2,
+        }
+    }
+}
+
 /// A row of a timer that may fire.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[doc(hidden)]
@@ -377,6 +389,15 @@ pub trait Node: Send {
     /// At most `most` rows of a relation, after the first `skip`. The order is arbitrary, but fixed until the next
     /// tick. Skipped rows cost almost nothing.
     fn some_rows(&self, relation: &str, skip: usize, most: usize) -> Option<Vec<Value>>;
+    /// Like [`Node::some_rows`], but may omit rows whose first columns differ from `key`. A table uses its first index
+    /// if `key` includes the indexed columns.
+    fn candidate_rows(&self, relation: &str, _key: &[Value], skip: usize, most: usize) -> Option<Vec<Value>> {
+        self.some_rows(relation, skip, most)
+    }
+    /// The name and the number of rows of each table. This reads no rows.
+    fn table_sizes(&self) -> Vec<(&'static str, usize)> {
+        Vec::new()
+    }
     /// Facts of the last tick, for comparison with an interpreter: every event and state relation that has rows, by
     /// name, as it was at the tick's fixpoint. Only kept when [`Node::trace`] was called.
     fn facts(&self) -> BTreeMap<&'static str, Vec<Value>>;

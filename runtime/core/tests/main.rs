@@ -7,6 +7,7 @@ mod data;
 mod fencing;
 mod fuzz;
 mod host;
+mod latency;
 mod log;
 mod members;
 mod quota;

@@ -3,6 +3,7 @@
 //! **Invariant.** A session has one slot, from its first handshake or response until [`Clients::remove`]. Every client
 //! with new output is in the dirty list once, until the round's write.
 
+use super::latency::Timing;
 use super::links::SILENT;
 use crate::link::stream::Stream;
 use rustc_hash::FxHashMap;
@@ -17,6 +18,7 @@ const GRACE: Duration = Duration::from_secs(60);
 pub(super) struct Session {
     pub id: u64,
     pub stream: Stream,
+    pub timing: Timing,
     pub link: Option<usize>,
     /// The boot id and number of the last accepted handshake.
     pub boot: Option<u64>,

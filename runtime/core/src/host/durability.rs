@@ -375,6 +375,7 @@ impl Durability {
         for slot in net.clients.slots() {
             if let Some(client) = net.clients.get_mut(slot) {
                 client.stream.withdraw(clients.get(&slot).copied().unwrap_or(0));
+                client.timing.withdraw(client.stream.end());
             }
         }
     }

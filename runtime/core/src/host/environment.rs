@@ -67,7 +67,7 @@ pub trait Environment {
     fn traces(&self) -> bool {
         false
     }
-    /// The time within a round, for traces and for measuring the cost of work.
+    /// The time within a round, for traces, latencies and measuring the cost of work.
     fn clock(&self) -> Duration {
         Duration::ZERO
     }

@@ -10,7 +10,7 @@
 //! `housekeeping.rs`.
 //!
 //! These steps coordinate components, each of which states its invariant: `links`, `peers`, `clients`, `backpressure`,
-//! `durability`, `membership`, `barrier`, `group`, `replicas`, `primary`, `trace` and `speculation`.
+//! `durability`, `membership`, `barrier`, `group`, `replicas`, `primary`, `trace`, `latency` and `speculation`.
 //!
 //! Under light load a round finds the CPU caches cold, and its cost follows the amount of code that it runs through. So
 //! what few rounds need is kept out of line, with `#[cold]`.
@@ -30,6 +30,7 @@ mod exit;
 mod gone;
 mod group;
 mod housekeeping;
+mod latency;
 mod links;
 mod membership;
 mod network;
@@ -52,6 +53,7 @@ pub use environment::{Environment, HostObserver};
 pub use exit::Exit;
 pub use gone::{HEARD, LEFT};
 pub use group::GroupPolicy;
+pub use latency::Responses;
 pub use links::STRANGERS;
 pub use membership::{DEPLOYMENT, MembershipError};
 pub use speculation::{Breach, SpeculationConfig};
@@ -81,6 +83,7 @@ pub struct Host<O: Environment> {
     /// The network, the WAL and the application.
     pub outside: O,
     counters: Counters,
+    latencies: latency::Latencies,
     clock: Clock,
 
     node: Box<dyn Node>,
@@ -126,6 +129,7 @@ impl<O: Environment> Host<O> {
         Ok(Host {
             outside,
             counters: Counters::default(),
+            latencies: latency::Latencies::default(),
             clock: Clock::new(config.shard, now),
             node,
             out: Outbox::default(),
@@ -319,6 +323,11 @@ impl<O: Environment> Host<O> {
             counters.bytes_out += link.conn.bytes_out;
         }
         counters
+    }
+
+    /// The released replies, refusals and redirects for the request with this tag.
+    pub fn responses(&self, tag: u16) -> [Responses; 3] {
+        self.latencies.of(tag)
     }
 
     /// The last rule that had an arithmetic error.

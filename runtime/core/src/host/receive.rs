@@ -511,7 +511,9 @@ impl<O: Environment> Host<O> {
         let latest = if self.config.numbers_are_timestamps { self.clock.latest_number() } else { u64::MAX };
         let client = &mut self.net.clients[slot];
         let mut input = Reader::new(payload);
-        input.take(taken.max(size_of::<u64>()))?;
+        client.timing.forget_before(u64::from_le_bytes(input.array()?));
+        input.take(taken.saturating_sub(size_of::<u64>()))?;
+        let arrived = self.latencies.arrival(self.counters.rounds, || self.outside.clock());
         client.begin_frame(self.counters.steps);
         while !input.rest().is_empty() && !self.quota.is_spent() {
             let [number @ .., tag_low, tag_high, a, b, c, d] = input.array::<14>()?;
@@ -544,6 +546,7 @@ impl<O: Environment> Host<O> {
             if let Some(speculation) = &mut self.speculation {
                 speculation.took_request(tag, req, args, on);
             }
+            client.timing.take(number, arrived);
             self.counters.requests_in += 1;
             self.steps.inputs += 1;
             self.quota.take();

@@ -113,16 +113,17 @@ impl<O: Environment> Host<O> {
             return;
         }
         let stream = &mut client.stream;
+        client.timing.respond(replies, stream.end());
         // Responses from before the client asked for speculation must wait, and so must all that follow them.
         client.at_once |= client.speculates && stream.open_len() == 0 && !stream.holds();
         if client.at_once {
             self.counters.frames_out += stream.headed(&self.steps.head, pressed);
         }
         for reply in replies {
-            let (kind, bytes) = match &reply.answer {
-                Answer::Reply(bytes) => (0u8, bytes),
-                Answer::Refuse(bytes) => (1, bytes),
-                Answer::Redirect(instance) => (2, &Bytes::copy_from_slice(&instance.to_le_bytes())),
+            let kind = reply.answer.kind();
+            let bytes = match &reply.answer {
+                Answer::Reply(bytes) | Answer::Refuse(bytes) => bytes,
+                Answer::Redirect(instance) => &Bytes::copy_from_slice(&instance.to_le_bytes()),
             };
             let rest = u64::from(reply.request) | u64::from(kind) << 16 | u64::from(bytes.len() as u32) << 24;
             let words = (u128::from(reply.req.number) | u128::from(rest) << 64).to_le_bytes();
@@ -167,6 +168,9 @@ impl<O: Environment> Host<O> {
             shutdown.last_output = now;
         }
         self.commit(now).map_err(Exit::Outside)?;
+        if self.net.clients.dirty_len() > 0 {
+            self.count_released();
+        }
         if self.speculation.is_some() {
             self.exchange_positions(now);
         }
@@ -184,6 +188,18 @@ impl<O: Environment> Host<O> {
         self.net.peers.clear_dirty();
         self.write_to_clients(now);
         Ok(())
+    }
+
+    /// Counts the responses that the round has released. The clock is read at most once.
+    fn count_released(&mut self) {
+        let mut now = None;
+        self.net.clients.each_dirty(|client| {
+            let released = client.stream.released();
+            if client.timing.has_released(released) {
+                let now = *now.get_or_insert_with(|| self.outside.clock().as_micros() as u64);
+                self.latencies.release(&mut client.timing, released, now);
+            }
+        });
     }
 
     #[inline]

@@ -79,8 +79,16 @@ pub enum Accept {
 }
 
 impl Stream {
-    fn end(&self) -> u64 {
+    /// The position of the next byte.
+    #[inline]
+    pub(crate) fn end(&self) -> u64 {
         self.base + self.buf.len() as u64 + self.tail_bytes
+    }
+
+    /// The position up to which frames may be sent.
+    #[inline]
+    pub(crate) fn released(&self) -> u64 {
+        self.released
     }
 
     /// The first tail that ends after `position`.
