@@ -127,6 +127,21 @@ fn new_nodes_join_the_workers_of_the_original() {
 }
 
 #[test]
+fn nodes_avoid_the_ports_of_servers() {
+    let dir = Dir::with_crate("servers");
+    dir.write("log.toml", "protocol = 'log'\nroles.store.addresses = ['a:7006']");
+    dir.write(
+        "deployment.toml",
+        "protocol = 'store'\nstorage = 'log://log.toml'\nmonitor.listen = 'a:7000'\ngateway.listen = 'a:7004'\n\
+         [roles.server]\ninstances = 1\naddresses = ['a:7001']\n",
+    );
+    dir.run("rewrite src/lib.rs --auto --nodes 4 --check none --out out").is(0, "`place`");
+    let written: toml::Table = dir.read("out/store_scaled.toml").parse().unwrap();
+    let addresses = toml::Value::from(vec!["a:7005", "a:7007", "a:7008", "a:7009"]);
+    assert_eq!(written["roles"]["server"]["addresses"], addresses);
+}
+
+#[test]
 fn replicas_are_kept_and_count_as_nodes() {
     let dir = Dir::with_crate("replicas");
     let role = "instances = 1\nreplicas = 3\naddresses = [['a:70', '-', 'b:70', 'c:70']]";

@@ -121,7 +121,7 @@ fn without_addresses(
     for role in file.keys(&["roles"]) {
         bare.remove(&["roles", &role, "addresses"]);
     }
-    if let Some(port) = addresses::listen_port(file, "monitor") {
+    if let Some(port) = file.listen_port("monitor") {
         bare.set(&["monitor", "listen"], format!("127.0.0.1:{port}"));
     }
     let resolved = bare.resolve(protocol).map_err(|mut all| {
@@ -156,9 +156,9 @@ impl Change<'_> {
 
     /// Chooses and sets all addresses. Unless `keeps_workers`, nodes that stay on their hosts get new ports too.
     fn choose(&mut self, file: &mut DeploymentFile, args: &args::Place, keeps_workers: bool) -> Result<()> {
-        let (servers, first) = (addresses::server_ports(file, self.deployment.nodes().len()), args.port);
+        let (servers, first) = (file.server_ports(self.deployment.nodes().len()), args.port);
         let log = self.deployment.storage.as_ref().and_then(|path| DeploymentFile::read(path).ok());
-        let log = log.as_ref().map(addresses::all_ports).unwrap_or_default();
+        let log = log.as_ref().map(DeploymentFile::all_ports).unwrap_or_default();
         let lowest = self.old.values().map(|(_, port)| *port).min();
         let usable = (first.or(lowest.filter(|port| *port != 0)).unwrap_or(FIRST_PORT)..=u16::MAX)
             .filter(|port| !servers.contains(port) && !log.contains(port));

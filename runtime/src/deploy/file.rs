@@ -47,6 +47,7 @@
 //! ```
 
 mod installation;
+mod ports;
 mod replicas;
 mod resources;
 
@@ -214,6 +215,7 @@ impl Parser<'_> {
             group: None,
         };
         self.duplicates(top, &deployment);
+        self.servers(top, &deployment);
         if self.errors.is_empty() {
             for message in deployment.check(protocol) {
                 let mention = |name: &str| message.find(&format!("`{name}`"));

@@ -86,6 +86,28 @@ fn some_instances_join_later() {
     );
 }
 
+#[test]
+fn servers_and_nodes_have_different_ports() {
+    let remote = GOOD.replace("127.0.0.1:7001", "10.0.0.1:7001").replace("127.0.0.1:7002", "10.0.0.2:7002");
+    let node = "needs the port of a node of `participant`";
+    for (file, lines, expected) in [
+        (GOOD, "monitor.listen = '127.0.0.1:6999'", Some("1:18: `[monitor]` needs the port of a node")),
+        (GOOD, "monitor.listen = '0.0.0.0:7002'", Some(node)),
+        (GOOD, "monitor.listen = '127.0.0.1:6998'", None),
+        (GOOD, "monitor.listen = '127.0.0.1:7000'\nworkers = 2", None),
+        (GOOD, "gateway.listen = '0.0.0.0:7002'", Some(node)),
+        (GOOD, "gateway.listen = '127.0.0.2:7002'", None),
+        (GOOD, "gateway.listen = '127.0.0.1:82'\nmonitor.listen = '127.0.0.1:80'", Some("of `[gateway]`")),
+        (remote.as_str(), "monitor.listen = '0.0.0.0:7000'", None),
+        (remote.as_str(), "monitor.listen = '0.0.0.0:7002'", Some(node)),
+    ] {
+        match (parse(&format!("{lines}\ninsecure = true\n{file}")).err(), expected) {
+            (Some(errors), Some(expected)) => assert!(errors.contains(expected), "{errors}"),
+            (errors, _) => assert_eq!(errors.as_deref(), expected, "{lines}"),
+        }
+    }
+}
+
 /// Replaces one line of the good file and compares the errors.
 fn check(line: &str, by: &str, expect: &str) {
     assert!(GOOD.contains(line), "{line}");

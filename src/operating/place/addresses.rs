@@ -4,7 +4,7 @@ use crate::exit::{Result, usage};
 use anabranch::core::node::NodeIndex;
 use anabranch::core::replica::{SLOTS, Slots};
 use anabranch::deploy::{Deployment, DeploymentFile, RoleDeployment};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use toml_edit::{Array, Value};
 
@@ -95,27 +95,6 @@ pub(super) fn present(file: &DeploymentFile, deployment: &Deployment) -> BTreeMa
 pub(super) fn is_resized(file: &DeploymentFile, role: &RoleDeployment) -> bool {
     let (written, nodes) = (file.groups(&role.name), role.groups().count());
     written.first().is_some_and(|first| written.len() != nodes || (first.len() > 1) != (role.replicas > 1))
-}
-
-/// The port of `listen` in a table.
-pub(super) fn listen_port(file: &DeploymentFile, table: &str) -> Option<u16> {
-    file.string(&[table, "listen"])?.rsplit_once(':')?.1.parse().ok()
-}
-
-/// The ports of the monitor and the gateway of a deployment with that many nodes.
-pub(super) fn server_ports(file: &DeploymentFile, nodes: usize) -> BTreeSet<u16> {
-    let monitors = if file.get(&["workers"]).is_some() { 1 } else { nodes };
-    let monitor =
-        listen_port(file, "monitor").into_iter().flat_map(|first| (first..=u16::MAX).take(monitors));
-    monitor.chain(listen_port(file, "gateway")).collect()
-}
-
-/// All ports of a deployment.
-pub(super) fn all_ports(file: &DeploymentFile) -> BTreeSet<u16> {
-    let written = Vec::from_iter(file.keys(&["roles"]).iter().flat_map(|role| file.addresses(role)));
-    let mut ports = server_ports(file, written.len());
-    ports.extend(written.into_iter().filter_map(split).map(|(_, port)| port));
-    ports
 }
 
 /// Sets a role's addresses. A long list is wrapped, and each partitioned instance then starts a line.

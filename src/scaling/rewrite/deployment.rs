@@ -4,7 +4,7 @@ use crate::deployment::read_file;
 use crate::exit::{Result, usage};
 use anabranch::core::replica::{SLOTS, Slots};
 use anabranch::deploy::{DeploymentFile, Installation, RoleDeployment};
-use anabranch_lang::ir::{Protocol, Relation, RoleId};
+use anabranch_lang::ir::{Protocol, Relation, Role, RoleId};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
@@ -120,8 +120,29 @@ impl OriginalDeployment {
         let mut used = BTreeSet::from_iter(all.map(str::to_owned));
         let mut port: u32 =
             used.iter().filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).max().unwrap_or(0);
+        let setting = |role: &str| self.number(role, "replicas");
+        let placement = |(id, role): (RoleId, &Role)| {
+            let whole = &scaled.role(scaled.family(id)).name;
+            let replicas = setting(&role.name).or(setting(whole)).unwrap_or(1);
+            let partitions = emit::partitions(scaled, plan, role);
+            RoleDeployment { partitions, replicas, ..RoleDeployment::new(&role.name, instances[whole]) }
+        };
+        let nodes = (0..).map(RoleId).zip(&scaled.roles).map(|role| placement(role).size()).sum();
+        let mut reserved = old.server_ports(nodes);
+        // The monitor takes a port for each node, so its range may grow over nodes of the original, which then move.
+        let overrun = &reserved - &old.server_ports(used.len());
+        let is_overrun = |address: &str| {
+            let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+            port.is_some_and(|port| overrun.contains(&port))
+        };
+        let log = old.string(&["storage"]).and_then(|storage| storage.strip_prefix("log://"));
+        let log = log.and_then(|path| DeploymentFile::read(&self.directory.join(path)).ok());
+        reserved.extend(log.iter().flat_map(DeploymentFile::all_ports));
         let mut further_address = |host: &str, siblings: &[String]| {
             port += 1;
+            while u16::try_from(port).is_ok_and(|port| reserved.contains(&port)) {
+                port += 1;
+            }
             let mut on_host =
                 Vec::from_iter(used.iter().filter(|address| address.starts_with(&format!("{host}:"))));
             let is_full = old.number(&["workers"]).is_some_and(|most| on_host.len() >= most as usize);
@@ -146,14 +167,11 @@ impl OriginalDeployment {
             if let Some(weight) = self.number(&role.name, "weight").or(self.number(whole, "weight")) {
                 new.set(&["roles", &role.name, "weight"], i64::from(weight));
             }
-            let setting = |role: &str| self.number(role, "replicas");
-            let replicas = setting(&role.name).or(setting(whole)).unwrap_or(1);
+            let mut placed = placement((id, role));
+            let RoleDeployment { partitions, replicas, .. } = placed;
             // The hosts of its role do not fit a part with another number of replicas.
             let model = if replicas == setting(whole).unwrap_or(1) { whole } else { &role.name };
             let Some(fallback) = old.groups(model).into_iter().next() else { continue };
-            let partitions = if role.partitioned { emit::partitions(scaled, plan, role) } else { 1 };
-            let mut placed =
-                RoleDeployment { partitions, replicas, ..RoleDeployment::new(&role.name, instances[whole]) };
             let mut addresses: Vec<String> = Vec::new();
             for instance in 0..instances[whole] as usize {
                 let known = of_instance(&role.name, instance);
@@ -165,7 +183,7 @@ impl OriginalDeployment {
                     ));
                     for address in group.iter().copied().flatten() {
                         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-                        let address = match partition < known.len() {
+                        let address = match partition < known.len() && !is_overrun(address) {
                             true => address.to_owned(),
                             false => further_address(host, &addresses[start..]),
                         };
