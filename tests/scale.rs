@@ -376,7 +376,10 @@ fn a_member_of_a_workspace_is_scaled() {
         ("services/store/schema.sql", "1000"),
         ("services/store/root.txt", "34"),
         ("services/store/src/lib.rs", &(rules.to_owned() + &store)),
-        ("services/store/src/main.rs", "anabranch_cli::main!(member::store::protocol());"),
+        (
+            "services/store/src/main.rs",
+            "#[cfg(any())] anabranch_cli::main!();\nanabranch_cli::main!(member::store::protocol());",
+        ),
     ] {
         dir.write(file, text);
     }

@@ -64,8 +64,9 @@ impl Package {
         };
         let binaries: Vec<PathBuf> = of_kind(&["bin"]).map(|(_, root)| root).collect();
         let library = of_kind(&["lib", "rlib"]).next().filter(|_| !binaries.contains(&file));
-        let has_main =
-            |root: &&PathBuf| source::read(root).is_ok_and(|text| super::program::find_main(&text).is_some());
+        let has_main = |root: &&PathBuf| {
+            source::read(root).is_ok_and(|text| !super::program::find_mains(&text).is_empty())
+        };
         let binary = binaries
             .iter()
             .find(|root| **root == file)

@@ -31,20 +31,30 @@ pub struct Program<'a> {
     pub scaled: Option<(&'a str, &'a str)>,
 }
 
-/// Where a file calls `main!`: the macro's path, and its arguments.
-pub fn find_main(text: &str) -> Option<(Range<usize>, Range<usize>)> {
-    let trees = Vec::from_iter(text.parse::<TokenStream>().ok()?);
+/// Where a file calls `main!`, in source order: the macro's path, and its arguments. There may be several calls, of
+/// which `#[cfg]` or `cfg_select!` leaves one.
+pub fn find_mains(text: &str) -> Vec<(Range<usize>, Range<usize>)> {
+    text.parse().map(mains_in).unwrap_or_default()
+}
+
+fn mains_in(tokens: TokenStream) -> Vec<(Range<usize>, Range<usize>)> {
+    let trees = Vec::from_iter(tokens);
     let is_sign = |tree: &TokenTree, sign| matches!(tree, TokenTree::Punct(p) if p.as_char() == sign);
-    (0..trees.len()).find_map(|at| {
-        let [TokenTree::Ident(name), bang, TokenTree::Group(arguments), ..] = &trees[at..] else {
-            return None;
-        };
-        let is_qualified = at >= 3 && is_sign(&trees[at - 1], ':');
-        let path = trees[if is_qualified { at - 3 } else { at }].span().byte_range().start
-            ..name.span().byte_range().end;
-        let within = arguments.span_open().byte_range().end..arguments.span_close().byte_range().start;
-        (name == "main" && is_sign(bang, '!')).then_some((path, within))
-    })
+    let found = (0..trees.len()).flat_map(|at| match &trees[..=at] {
+        [before @ .., TokenTree::Ident(name), bang, TokenTree::Group(arguments)]
+            if name == "main" && is_sign(bang, '!') =>
+        {
+            let first = match before {
+                [.., krate, _, colon] if is_sign(colon, ':') => krate.span(),
+                _ => name.span(),
+            };
+            let within = arguments.span_open().byte_range().end..arguments.span_close().byte_range().start;
+            vec![(first.byte_range().start..name.span().byte_range().end, within)]
+        }
+        [.., TokenTree::Group(group)] => mains_in(group.stream()),
+        _ => Vec::new(),
+    });
+    found.collect()
 }
 
 impl Program<'_> {
@@ -211,9 +221,14 @@ impl Program<'_> {
         }
     }
 
-    /// Adds the scaled protocol and the original to a binary's `main!`. If names are equal, the first protocol wins.
-    fn with_protocols(&self, mut text: String) -> String {
-        let Some((path, arguments)) = find_main(&text) else { return text };
+    /// Edits each `main!` of a binary. The last comes first, so that the ranges of the others stay valid.
+    fn with_protocols(&self, text: String) -> String {
+        let mains = find_mains(&text);
+        mains.into_iter().rev().fold(text, |text, (path, arguments)| self.with_main(text, path, arguments))
+    }
+
+    /// Adds the scaled protocol and the original to one `main!`. If names are equal, the first protocol wins.
+    fn with_main(&self, mut text: String, path: Range<usize>, arguments: Range<usize>) -> String {
         let own =
             text[arguments.clone()].parse::<TokenStream>().map(|own| own.to_string()).unwrap_or_default();
         let (krate, own) = (self.krate(), own.trim_end_matches([',', ' ']));
@@ -241,4 +256,15 @@ fn has_ident(text: &str, requested: &str) -> bool {
     let mut idents = Default::default();
     text.parse().iter().for_each(|tokens| anabranch_lang::expr::idents(tokens, &mut idents));
     idents.contains(requested)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_main_is_found() {
+        let text = "#[cfg(any())] anabranch_cli::main!(a());
+            cfg_select! { unix => { main!(b(), c()); } _ => { fn main() {} } }";
+        let found = super::find_mains(text).into_iter().map(|(path, within)| (&text[path], &text[within]));
+        assert_eq!(Vec::from_iter(found), [("anabranch_cli::main", "a()"), ("main", "b(), c()")]);
+    }
 }

@@ -210,6 +210,9 @@ fn no_result(status: ExitStatus) -> anyhow::Error {
     const SIGABRT: i32 = 6;
     match status.signal() {
         Some(SIGABRT) => Aborted.into(),
-        _ => anyhow!("the measuring program gave no result ({status})"),
+        Some(_) => anyhow!("the measuring program gave no result ({status})"),
+        None => anyhow!(
+            "the measuring program gave no result ({status})\n  help: if `#[cfg]` disables the binary's `main!`, enable it with `--features`"
+        ),
     }
 }
