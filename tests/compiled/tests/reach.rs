@@ -1,6 +1,8 @@
 //! Tests of a campaign's coverage: programs that would pass if the simulator did not reach or check some case.
 
 use anabranch_core::node::{Layout, NodePosition, Protocol, Setup};
+use anabranch_core::value::Value;
+use anabranch_verifier::check::Model;
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
 use anabranch_verifier::equivalence::comparison::{self, Judgement, of_compiled};
@@ -666,6 +668,40 @@ fn unexercised_checks_and_properties_are_reported() {
         assert!(report.vacuous.iter().any(|why| why.contains(request)), "{:?}", report.vacuous);
     }
     assert!(report.untried.iter().any(|why| why.text.contains("`eventually done`")), "{:?}", report.untried);
+}
+
+/// A model in which every request is refused with this text.
+#[derive(Clone)]
+struct Refusing(&'static str);
+
+impl Model for Refusing {
+    type State = ();
+
+    fn initial(&self) {}
+    fn apply(&self, _: &(), _: &str, _: &Value) -> Option<((), Value)> {
+        Some(((), Value::str(self.0)))
+    }
+    fn refusal(&self, _: &str, error: &Value) -> Option<Value> {
+        Some(error.clone())
+    }
+}
+
+#[test]
+fn a_model_checks_refusals() {
+    use anabranch_verifier::sim::kv::Linearizable;
+    let protocol = chores::chores::protocol();
+    let layout = Arc::new(Layout::of(&[1, 1]));
+    let workload = Workload::of(protocol, layout, Arc::new(|_, _| ("decline".to_string(), Vec::new())));
+    let options = Options { seeds: 1, shape: shape(Faults::none()), ..Options::default() };
+    let [right, wrong] = ["no", "never"].map(|error| {
+        let make = || {
+            let tester = Tester::new(protocol, Layout::of(&[1, 1]), Default::default())?;
+            Ok(tester.with_check(Linearizable::maker(Refusing(error))))
+        };
+        campaign(&make, &workload, &options, &|_| {}).unwrap()
+    });
+    assert!(right.failure.is_none(), "{right}");
+    assert!(fails(&wrong, "linearizable").contains("it would return \"never\""));
 }
 
 #[test]

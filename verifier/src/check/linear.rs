@@ -56,6 +56,11 @@ pub fn check_with<M: Model>(
         Ok(ops) => ops,
         Err(verdict) => return verdict,
     };
+    for op in &mut ops {
+        if let Some(response) = op.refusal.as_ref().and_then(|error| model.refusal(&op.f, error)) {
+            op.outcome = Outcome::Ok(response);
+        }
+    }
     ops.retain(|op| match op.outcome {
         Outcome::Failed => false,
         Outcome::Unknown => bug != Some(InjectedBug::InfoIsFail),

@@ -25,6 +25,12 @@ pub trait Model {
         let _ = (f, args);
         None
     }
+    /// The response that stands for a refusal of `f` with `error`. [`Model::apply`] must then give that response, as for
+    /// any other operation. With `None`, the refusal is possible in every state and has no effect.
+    fn refusal(&self, f: &str, error: &Value) -> Option<Value> {
+        let _ = (f, error);
+        None
+    }
 }
 
 /// The built-in models, by name.
@@ -155,6 +161,9 @@ impl<M: Model<State = Value>> Model for Whole<M> {
         let mut state = state.clone();
         state.insert(key, part);
         Some((state, reply))
+    }
+    fn refusal(&self, f: &str, error: &Value) -> Option<Value> {
+        self.0.refusal(f, error)
     }
 }
 

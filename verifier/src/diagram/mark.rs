@@ -237,7 +237,7 @@ pub(super) fn step(trace: &Trace, layout: &Layout, at: usize, step: &Step, out: 
             let x = layout.x(Peer::Client(*client));
             let (class, short, whole) = match answer {
                 Answer::Ok { text, .. } => ("told", text.clone(), format!("is told {text}")),
-                Answer::Fail { error } => {
+                Answer::Fail { error } | Answer::Refused { error, .. } => {
                     ("told no", format!("failed: {error}"), format!("is told that it failed: {error}"))
                 }
                 Answer::Unknown { error } => {

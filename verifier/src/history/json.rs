@@ -6,7 +6,8 @@
 //! {"index":2,"time":3000000,"type":"info","process":1,"f":"get","value":"k","error":"timeout"}
 //! ```
 //!
-//! `time` is in nanoseconds, as in Jepsen. [`super::value`] defines the encoding of values. `error` is optional.
+//! `time` is in nanoseconds, as in Jepsen. [`super::value`] defines the encoding of values. `error` is optional, and
+//! so is `refusal`, the value with which the protocol refused a request.
 
 use super::value::{from_json, to_json};
 use super::{Event, History, Kind, Process};
@@ -37,6 +38,9 @@ pub fn write(history: &History) -> String {
         if let Some(error) = &event.error {
             line["error"] = json!(error);
         }
+        if let Some(refusal) = &event.refusal {
+            line["refusal"] = to_json(refusal);
+        }
         out += &line.to_string();
         out.push('\n');
     }
@@ -60,6 +64,9 @@ pub fn read(text: &str) -> Result<History, LineError> {
         if index != events.len() {
             return Err(wrong(format!("`index` is {index}, but {} events precede", events.len())));
         }
+        let value = |key: &str| {
+            from_json(&json[key]).ok_or_else(|| wrong(format!("`{key}` {} is not a valid value", json[key])))
+        };
         events.push(Event {
             index,
             time_us: json["time"].as_u64().unwrap_or(0) / 1000,
@@ -70,9 +77,9 @@ pub fn read(text: &str) -> Result<History, LineError> {
                 .and_then(Kind::named)
                 .ok_or_else(|| wrong("`type` is not one of invoke, ok, fail, info".into()))?,
             f: text("f").ok_or_else(|| wrong("`f` is not a string".into()))?.to_owned(),
-            value: from_json(&json["value"])
-                .ok_or_else(|| wrong(format!("`value` {} is not a valid value", json["value"])))?,
+            value: value("value")?,
             error: text("error").map(str::to_owned),
+            refusal: json.get("refusal").map(|_| value("refusal")).transpose()?,
         });
     }
     Ok(History { events })

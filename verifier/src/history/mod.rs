@@ -75,6 +75,8 @@ pub struct Event {
     pub value: Value,
     /// Why the operation failed, or why its outcome is unknown.
     pub error: Option<String>,
+    /// For `fail`, the error with which the protocol refused the request, if it did.
+    pub refusal: Option<Value>,
 }
 
 /// Events in real-time order.
@@ -110,7 +112,8 @@ impl History {
                     Outcome::Failed => (Kind::Fail, args),
                     Outcome::Unknown => (Kind::Info, args),
                 };
-                events.push(Event { f, value, kind, ..self.events[at].clone() });
+                let refusal = op.refusal.filter(|_| kind == Kind::Fail);
+                events.push(Event { f, value, kind, refusal, ..self.events[at].clone() });
             }
         }
         events.sort_by_key(|e| e.index);

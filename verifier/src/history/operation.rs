@@ -16,6 +16,8 @@ pub struct Operation {
     pub args: Value,
     /// How the operation ended.
     pub outcome: Outcome,
+    /// The error with which the protocol refused the request, if the operation failed in that way.
+    pub refusal: Option<Value>,
     /// Index of the invocation's event.
     pub invoked: usize,
     /// Index of the completion's event, if there is one. If the outcome is unknown, the operation may still take effect
@@ -119,6 +121,7 @@ pub(super) fn pair(history: &History) -> Result<Vec<Operation>, HistoryError> {
                 f: event.f.clone(),
                 args: event.value.clone(),
                 outcome: Outcome::Unknown,
+                refusal: None,
                 invoked: i,
                 completed: None,
             });
@@ -134,7 +137,7 @@ pub(super) fn pair(history: &History) -> Result<Vec<Operation>, HistoryError> {
         op.completed = Some(i);
         match kind {
             Kind::Ok => op.outcome = Outcome::Ok(event.value.clone()),
-            Kind::Fail => op.outcome = Outcome::Failed,
+            Kind::Fail => (op.outcome, op.refusal) = (Outcome::Failed, event.refusal.clone()),
             Kind::Info | Kind::Invoke => {
                 last.insert(process, Last::Spent);
             }
@@ -157,7 +160,7 @@ mod tests {
         r.invoke(1, 5, "get", Value::str("k"));
         r.ok(1, 6, Value::Option(Some(Box::new(Value::Int(1)))));
         r.invoke(0, 7, "put", Value::tuple([Value::str("k"), Value::Int(2)]));
-        r.fail(0, 8, "refused");
+        r.refuse(0, 8, "refused", Value::Option(None));
         r.finish()
     }
 
@@ -175,7 +178,7 @@ mod tests {
             ]
         );
         assert_eq!((ops[1].completed, ops[1].returned(), ops[1].process), (Some(3), None, Process(1)));
-        assert_eq!(ops[3].outcome, Outcome::Failed);
+        assert_eq!((&ops[3].outcome, &ops[3].refusal), (&Outcome::Failed, &Some(Value::Option(None))));
     }
 
     #[test]

@@ -44,6 +44,13 @@ impl Recorder {
         self.push(client, time_us, Kind::Fail, f, args, Some(error.to_owned()));
     }
 
+    /// Records that the protocol refused a client's request with the value `error`, which `text` describes.
+    pub fn refuse(&mut self, client: usize, time_us: u64, text: &str, error: Value) {
+        let index = self.history.events.len();
+        self.fail(client, time_us, text);
+        self.history.events[index].refusal = Some(error);
+    }
+
     /// Records an unknown outcome, such as a timeout. The client continues as a new process.
     pub fn info(&mut self, client: usize, time_us: u64, error: &str) {
         let (f, args) = self.close(client);
@@ -80,6 +87,6 @@ impl Recorder {
         error: Option<String>,
     ) {
         let (index, process) = (self.history.events.len(), self.processes[client]);
-        self.history.events.push(Event { index, time_us, process, kind, f, value, error });
+        self.history.events.push(Event { index, time_us, process, kind, f, value, error, refusal: None });
     }
 }

@@ -210,8 +210,11 @@ impl World {
                     [one] => one.clone(),
                     all => Value::tuple(all.iter().cloned()),
                 };
-                let answer =
-                    if given.refused { Answer::Fail { error: text } } else { Answer::Ok { value, text } };
+                let answer = if given.refused {
+                    Answer::Refused { value, error: text }
+                } else {
+                    Answer::Ok { value, text }
+                };
                 let op = (self.offsets[client] + was as usize) as u64;
                 writer.push(What::Return { client, op, answer });
             }

@@ -49,6 +49,8 @@ pub struct Call {
     pub ended_us: u64,
     /// The outcome.
     pub end: End,
+    /// The encoded error, if the request was refused.
+    pub refusal: Bytes,
 }
 
 /// A client's session id: distinct from nodes' incarnation numbers, and short enough to read in traces.
@@ -144,8 +146,16 @@ impl World<'_> {
         state.next += 1;
         let (number, tag) = (state.calls.len() as u64 + 1, ask.tag);
         let args = self.filled(ask);
-        let call =
-            Call { client, number, tag, args: args.clone(), invoked_us: now, ended_us: now, end: End::Open };
+        let call = Call {
+            client,
+            number,
+            tag,
+            args: args.clone(),
+            invoked_us: now,
+            ended_us: now,
+            end: End::Open,
+            refusal: Bytes::from_static(b""),
+        };
         self.trace_invoke(client, number, tag, &args);
         let route = self.shapes.route(tag, &args).map(u64::from);
         // If rules react to a client that has gone, some clients leave early: at once, or after up to a second.
@@ -283,7 +293,8 @@ impl World<'_> {
             Ok(reply) => End::Ok(reply),
             Err(CallError::Refused(error)) => {
                 self.outcome.refused += 1;
-                End::Refused(self.shapes.refusal(call.tag, &error))
+                call.refusal = error;
+                End::Refused(self.shapes.refusal(call.tag, &call.refusal))
             }
             Err(CallError::NotSent(why)) => End::NotSent(why),
             Err(CallError::Unknown(why)) => End::Unknown(why),

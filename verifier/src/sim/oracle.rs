@@ -97,7 +97,8 @@ pub fn history(plan: &Plan, calls: &[Call], shapes: &Shapes) -> History {
         }
         match &call.end {
             CallEnd::Ok(bytes) => recorder.ok(client, at, single(shapes.reply(call.tag, bytes))),
-            CallEnd::Refused(why) | CallEnd::NotSent(why) => recorder.fail(client, at, why),
+            CallEnd::Refused(why) => recorder.refuse(client, at, why, shapes.error(call.tag, &call.refusal)),
+            CallEnd::NotSent(why) => recorder.fail(client, at, why),
             CallEnd::Unknown(why) => recorder.info(client, at, why),
             CallEnd::Open => {}
         }

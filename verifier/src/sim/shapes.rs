@@ -119,6 +119,12 @@ impl Shapes {
         columns(&self.request(tag).reply, &mut Reader::new(bytes)).unwrap_or_default()
     }
 
+    /// A refusal's error. It is `()` if the request declares none.
+    pub fn error(&self, tag: u16, bytes: &[u8]) -> Value {
+        let schema = self.request(tag).error.as_ref();
+        schema.and_then(|schema| schema.decode(&mut Reader::new(bytes)).ok()).unwrap_or(Value::Unit)
+    }
+
     /// A refusal as text.
     pub fn refusal(&self, tag: u16, bytes: &[u8]) -> String {
         let Some(schema) = &self.request(tag).error else { return "refused".into() };

@@ -581,7 +581,10 @@ impl World<'_> {
                 let text = shapes.texts(&shapes.request(call.tag).reply, &values).join(", ");
                 Answer::Ok { value: single(values), text }
             }
-            End::Refused(error) | End::NotSent(error) => Answer::Fail { error: error.clone() },
+            End::Refused(error) => {
+                Answer::Refused { value: shapes.error(call.tag, &call.refusal), error: error.clone() }
+            }
+            End::NotSent(error) => Answer::Fail { error: error.clone() },
             End::Unknown(error) => Answer::Unknown { error: error.clone() },
             End::Open => return,
         };

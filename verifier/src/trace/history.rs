@@ -21,6 +21,9 @@ impl Trace {
                 What::Return { client, answer: Answer::Fail { error }, .. } => {
                     recorder.fail(*client, step.time_us, error);
                 }
+                What::Return { client, answer: Answer::Refused { value, error }, .. } => {
+                    recorder.refuse(*client, step.time_us, error, value.clone());
+                }
                 What::Return { client, answer: Answer::Unknown { error }, .. } => {
                     recorder.info(*client, step.time_us, error);
                 }

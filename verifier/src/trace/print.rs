@@ -113,7 +113,9 @@ impl<'a> Printer<'a> {
                 let how = match answer {
                     Answer::Ok { text, .. } if text.is_empty() => "is told that it is done".into(),
                     Answer::Ok { text, .. } => format!("is told {text}"),
-                    Answer::Fail { error } => format!("is told that it failed: {error}"),
+                    Answer::Fail { error } | Answer::Refused { error, .. } => {
+                        format!("is told that it failed: {error}")
+                    }
                     Answer::Unknown { error } => format!("times out, outcome unknown: {error}"),
                 };
                 self.line(time_us, Some(Peer::Client(*client)), &how);

@@ -256,6 +256,14 @@ pub enum Answer {
         /// The reason.
         error: String,
     },
+    /// The protocol refused the request.
+    Refused {
+        /// The error, for the history.
+        #[serde(with = "as_json")]
+        value: Value,
+        /// The error, as text.
+        error: String,
+    },
     /// The client stopped waiting, and the outcome is unknown.
     Unknown {
         /// The reason.

@@ -60,6 +60,7 @@ fn history(transactions: Vec<Transaction>) -> History {
         f: "txn".into(),
         value: Value::List(transactions[i].steps.iter().map(step).collect()),
         error: None,
+        refusal: None,
     };
     History { events: moments.into_iter().enumerate().map(event).collect() }
 }
