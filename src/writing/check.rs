@@ -120,10 +120,16 @@ fn diagnose(file: &Path, text: &Text<'_>) -> Found {
             .retain(|d| d.severity == Severity::Error || !crate::generated::has_written(text.whole));
         // Some errors are found only during code generation.
         let Some(p) = &outcome.protocol else { continue };
-        outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());
-        if !source::is_bare(text.whole) {
-            outcome.diagnostics.extend(anabranch_lang::check::scope::unknown(p));
-        }
+        let later = |p: &Protocol| {
+            let mut found = codegen::generate(p, &Default::default()).err().unwrap_or_default();
+            if !source::is_bare(text.whole) {
+                found.extend(anabranch_lang::check::scope::unknown(p));
+            }
+            found
+        };
+        let mut found = later(p);
+        outcome.locate(&mut found, later);
+        outcome.diagnostics.extend(found);
     }
     let reports = outcomes.iter().flat_map(|o| &o.diagnostics).map(|d| report(text, d)).collect();
     Found {

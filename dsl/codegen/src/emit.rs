@@ -36,11 +36,13 @@ use context::Cx;
 use proc_macro2::TokenStream;
 use quote::quote;
 
-/// Generates the module of `written`, given its expansion `protocol` and the plans of that.
+/// Generates the module of `written`, given its expansion `protocol` and the plans of that. `places` has
+/// the file and line of each of its rules.
 pub fn module(
     written: &Protocol,
     protocol: &Protocol,
     plans: &[RolePlan],
+    places: &[TokenStream],
     options: &Options,
     probes: Option<&probes::Written>,
 ) -> Result<TokenStream, Vec<Diagnostic>> {
@@ -51,7 +53,7 @@ pub fn module(
         let families = Family::shared_in(protocol, plan);
         let plan = retyped(protocol, plan, &families);
         let mut cx = Cx::new(protocol, &plan);
-        (cx.probes, cx.families) = (probes, families);
+        (cx.probes, cx.places, cx.families) = (probes, places, families);
         nodes.extend(cx.node());
         errors.extend(cx.errors.into_inner());
     }
@@ -67,7 +69,7 @@ pub fn module(
         .filter(|u| anabranch_lang::resolve::addressed(protocol, u).is_none())
         .map(|u| u.stream());
     let (types, params, rules) =
-        (descriptor::types(protocol), descriptor::params(protocol), descriptor::rule_texts(protocol));
+        (descriptor::types(protocol), descriptor::params(protocol), descriptor::rule_texts(places));
     let (descriptor, leaves) = (descriptor::descriptor(written, protocol), leaves::leaves(protocol));
     let client = if options.client { client::client(protocol) } else { quote!() };
     Ok(quote! {

@@ -4,7 +4,9 @@ use crate::Options;
 use crate::emit::{module, probes, stub};
 use anabranch_lang::diag::{Diagnostic, Severity};
 use anabranch_lang::ir;
-use proc_macro2::{TokenStream, TokenTree};
+use proc_macro2::{Span, TokenStream, TokenTree};
+use quote::quote;
+use std::path::Path;
 
 /// Expands the inside of a `protocol!` invocation, which may name files of modules.
 pub fn protocol(input: TokenStream, files: anabranch_lang::Files) -> TokenStream {
@@ -30,22 +32,23 @@ fn code_or_errors(
         }
         tokens
     };
-    let Some(protocol) = outcome.protocol else { return failed(&outcome.diagnostics) };
-    match generate_with(&protocol, options, probed) {
-        Ok(tokens) => tokens,
-        Err(errors) => failed(&errors),
-    }
+    let Some(protocol) = &outcome.protocol else { return failed(&outcome.diagnostics) };
+    generate_with(protocol, options, probed, Some(&outcome)).unwrap_or_else(|mut errors| {
+        outcome.locate(&mut errors, |twin| generate(twin, &Options::default()).err().unwrap_or_default());
+        failed(&errors)
+    })
 }
 
 /// Expands a checked protocol to plain rules ([`anabranch_lang::expand`]), plans it and generates its code.
 pub fn generate(protocol: &ir::Protocol, options: &Options) -> Result<TokenStream, Vec<Diagnostic>> {
-    generate_with(protocol, options, false)
+    generate_with(protocol, options, false, None)
 }
 
 fn generate_with(
     protocol: &ir::Protocol,
     options: &Options,
     probed: bool,
+    parsed: Option<&anabranch_lang::Outcome>,
 ) -> Result<TokenStream, Vec<Diagnostic>> {
     let (mut plain, origins) = anabranch_lang::expand::expand_traced(protocol)?;
     // Expansion prints and parses the rules, so their spans must be restored for error messages.
@@ -58,7 +61,25 @@ fn generate_with(
         .map(|role| anabranch_lang::plan::lower::lower(&plain, ir::RoleId(role)))
         .collect();
     let written: Vec<_> = (0..plain.rules.len() as u32).map(|id| origins.of(ir::RuleId(id))).collect();
-    module(protocol, &plain, &plans, options, probed.then_some(&written))
+    let rules = plain.rules.iter().zip(&written);
+    let places = Vec::from_iter(
+        rules.map(|(rule, id)| place(rule.place.0, id.and_then(|id| parsed?.module_line(id)))),
+    );
+    module(protocol, &plain, &plans, &places, options, probed.then_some(&written))
+}
+
+/// An expression with a rule's `file:line`. `file!()` would name the outermost macro call, such as that of `replicate!`.
+fn place(span: Span, in_module: Option<(&str, usize)>) -> TokenStream {
+    let (file, line) = (span.file(), span.start().line);
+    let text = match in_module {
+        Some((path, line)) => {
+            format!("{}:{line}", Path::new(&Span::call_site().file()).with_file_name(path).display())
+        }
+        // Tokens that were parsed from a string have no file.
+        None if file.starts_with('<') => return quote!(::core::concat!(::core::file!(), ":", #line)),
+        None => format!("{file}:{line}"),
+    };
+    quote!(#text)
 }
 
 /// The name of a role, and of the role that it is a part of.

@@ -1,5 +1,7 @@
 //! Runs the front end: modules, syntax, name resolution and checks.
 
+mod twin;
+
 use crate::diag::{Diagnostic, Severity};
 use crate::ir::Origins;
 use crate::ir::{self, Protocol, RelationKind};
@@ -8,7 +10,9 @@ use crate::print::{normalize, print};
 use crate::syntax::{Files, allowed, items, lexical, modules};
 use crate::token::{cursor, limits, tokenize};
 use proc_macro2::{Span, TokenStream};
+use std::cell::Cell;
 use std::collections::BTreeSet;
+use twin::Twin;
 
 /// The result of parsing and checking a protocol.
 #[derive(Debug)]
@@ -17,9 +21,16 @@ pub struct Outcome {
     pub protocol: Option<ir::Protocol>,
     /// Errors and warnings, in source order.
     pub diagnostics: Vec<Diagnostic>,
+    /// Present if the protocol imports module files.
+    twin: Option<Twin>,
 }
 
 impl Outcome {
+    /// The outcome for text that cannot be parsed at all.
+    pub(crate) fn failed(error: Diagnostic) -> Outcome {
+        Outcome { protocol: None, diagnostics: vec![error], twin: None }
+    }
+
     /// Whether there is an error among the diagnostics.
     pub fn has_errors(&self) -> bool {
         self.diagnostics.iter().any(|d| d.severity == Severity::Error)
@@ -47,18 +58,46 @@ pub fn parse_without_warnings(tokens: TokenStream, files: Files) -> Outcome {
 }
 
 fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
+    let imports = Cell::new(false);
+    let load = |path: &str| files(path).inspect(|_| imports.set(true));
+    let mut draft = front_end(tokens.clone(), &load, warn, None);
+    let twin = imports.get().then(|| Twin::new(&tokens, files, warn, &mut draft.diagnostics));
+    let mut outcome = Outcome { twin, ..draft.finish() };
+    if warn && !outcome.has_errors() {
+        allowed::silence(&cursor::flatten(tokens), &mut outcome.diagnostics);
+    }
+    outcome
+}
+
+/// The result of the front end, with diagnostics in the order in which they were found.
+#[derive(Default)]
+struct Draft {
+    /// Present if there were no errors.
+    protocol: Option<Protocol>,
+    diagnostics: Vec<Diagnostic>,
+    used: Vec<modules::Used>,
+}
+
+impl Draft {
+    fn finish(self) -> Outcome {
+        let mut diagnostics = sort_and_dedup(self.diagnostics);
+        modules::places(&self.used, &mut diagnostics);
+        Outcome { protocol: self.protocol, diagnostics, twin: None }
+    }
+}
+
+fn front_end(tokens: TokenStream, files: Files, warn: bool, paths: Option<&mut modules::Paths>) -> Draft {
     if let Some(error) = limits::exceeded(&tokens) {
-        return Outcome { protocol: None, diagnostics: vec![error] };
+        return Draft { diagnostics: vec![error], ..Draft::default() };
     }
     let mut diagnostics = Vec::new();
     let is_error = |d: &Diagnostic| d.severity == Severity::Error;
-    let written = cursor::flatten(tokens);
-    let (trees, used) = modules::expand(written.clone(), files, &mut diagnostics);
+    let (trees, used) = modules::expand(cursor::flatten(tokens), files, paths, &mut diagnostics);
     // A module's text and its arguments may exceed a limit together.
     if !used.is_empty()
         && let Some(error) = limits::exceeded(&trees.iter().cloned().collect())
     {
-        return Outcome { protocol: None, diagnostics: vec![error] };
+        return Draft { diagnostics: vec![error], ..Draft::default() };
     }
     // If a module failed to expand, its declarations are missing. Skip resolution to avoid follow-on errors.
     let complete = !diagnostics.iter().any(is_error);
@@ -72,16 +111,9 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
         if warn {
             crate::check::warnings(&ir, whole, &mut diagnostics);
         }
-        protocol = Some(ir);
+        protocol = (!diagnostics.iter().any(is_error)).then_some(ir);
     }
-    let mut diagnostics = sort_and_dedup(diagnostics);
-    modules::places(&used, &mut diagnostics);
-    if diagnostics.iter().any(is_error) {
-        protocol = None;
-    } else if warn {
-        allowed::silence(&written, &mut diagnostics);
-    }
-    Outcome { protocol, diagnostics }
+    Draft { protocol, diagnostics, used }
 }
 
 /// Parses and checks the contents of the macro, given as text. Spans are relative to the text.
@@ -93,7 +125,7 @@ pub fn parse_str(text: &str) -> Outcome {
 pub fn parse_str_with(text: &str, files: Files) -> Outcome {
     match tokenize(text) {
         Ok(tokens) => parse_protocol_with(tokens, files),
-        Err(error) => Outcome { protocol: None, diagnostics: vec![lexical(&error, text)] },
+        Err(error) => Outcome::failed(lexical(&error, text)),
     }
 }
 
@@ -174,7 +206,7 @@ fn settled(ir: &Protocol) -> Result<(Protocol, Protocol), Vec<Diagnostic>> {
 
 fn reparse_with(text: &str, files: Files) -> Result<ir::Protocol, Vec<Diagnostic>> {
     let tokens = tokenize(text).map_err(|error| vec![lexical(&error, text)])?;
-    let mut outcome = parse(tokens, files, false);
+    let mut outcome = front_end(tokens, files, false, None).finish();
     outcome.diagnostics.retain(|d| d.severity == Severity::Error);
     outcome.protocol.ok_or(outcome.diagnostics)
 }

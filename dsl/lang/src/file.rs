@@ -39,7 +39,7 @@ pub fn parse_file_with(text: &str, files: Files) -> Vec<Found> {
         Err(error) => lexical(&error, text),
     };
     let span = error.primary.0;
-    let outcome = Outcome { protocol: None, diagnostics: vec![error] };
+    let outcome = Outcome::failed(error);
     vec![Found { outcome, tokens: TokenStream::new(), span, whole: span }]
 }
 

@@ -188,6 +188,24 @@ fn modules_in_a_file() {
     assert!(errors.iter().any(|d| d.message.contains("`most.anabranch` is not looked for")), "{errors:?}");
 }
 
+#[test]
+fn errors_and_rules_have_their_lines_in_a_module_file() {
+    let with = |rule: &str| {
+        let text = "protocol p; use \"m.anabranch\"; role a; message m(x: u64) to a;
+            at a { use module keep(m, seen); m(x) @ me <~ new seen(x); }";
+        let module =
+            format!("module keep(given: relation, kept: relation) {{\ntable kept(x: u64);\n{rule}\n}}");
+        anabranch_lang::driver::parse_str_with(text, &|_| Ok(module.clone()))
+    };
+    let good = with("kept(x) <= given(x);");
+    let lines = [0, 1].map(|rule| good.module_line(anabranch_lang::ir::RuleId(rule)));
+    assert_eq!(lines, [Some(("m.anabranch", 3)), None], "{:?}", good.diagnostics);
+    for rule in ["kept(y) <= given(x);", "kept(x) <= given(x, x);", "kept(x) given(x);", "kept(x) <= \"x;"] {
+        let errors = with(rule).diagnostics;
+        assert!(errors.iter().any(|d| d.primary.1.starts_with("in m.anabranch:3:")), "{rule}: {errors:?}");
+    }
+}
+
 /// The simulator's test protocols for the library's modules have no diagnostics, and the modules are formatted.
 #[test]
 fn the_library_is_right_and_formatted() {

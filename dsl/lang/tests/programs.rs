@@ -3,7 +3,7 @@
 use anabranch_lang::{Outcome, parse_str};
 
 fn clean(text: &str) -> anabranch_lang::ir::Protocol {
-    let Outcome { protocol, diagnostics } = parse_str(text);
+    let Outcome { protocol, diagnostics, .. } = parse_str(text);
     for d in &diagnostics {
         let s = d.primary.0.start();
         println!("{}:{} {}: {} {:?}", s.line, s.column + 1, d.code, d.message, d.help);

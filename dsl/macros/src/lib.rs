@@ -4,12 +4,17 @@ mod spacing;
 
 use proc_macro::{Span, TokenStream};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::read_to_string;
+use std::sync::{Mutex, PoisonError};
 
 /// A distributed protocol as dataflow rules, compiled to a module of its name. See the language reference.
 #[proc_macro]
 pub fn protocol(input: TokenStream) -> TokenStream {
-    let named = RefCell::new(Vec::new());
+    // Editors expand macros in parallel, and finding lines in module files switches `proc_macro2` for all threads.
+    static EXPANDING: Mutex<()> = Mutex::new(());
+    let _alone = EXPANDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let named = RefCell::new(BTreeSet::new());
     let files = |path: &str| -> std::io::Result<String> {
         let here = Span::call_site()
             .local_file()
@@ -18,7 +23,7 @@ pub fn protocol(input: TokenStream) -> TokenStream {
         let text = read_to_string(&found).map_err(|error| {
             std::io::Error::new(error.kind(), format!("{} cannot be read: {error}", found.display()))
         })?;
-        named.borrow_mut().push(path.to_owned());
+        named.borrow_mut().insert(path.to_owned());
         Ok(text)
     };
     let mut out: TokenStream =

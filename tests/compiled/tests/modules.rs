@@ -179,6 +179,8 @@ mod shared {
 #[test]
 fn a_module_in_a_file() {
     passes(shared::shared::protocol(), &[1], 30, Faults::all());
+    let places = shared::shared::protocol().rule_places;
+    assert!(places.iter().any(|place| place.ends_with("tests/modules/largest.anabranch:4")), "{places:?}");
 }
 
 mod tickets {

@@ -61,6 +61,8 @@ pub(crate) struct Cx<'a> {
     pub(crate) hoisted: RefCell<TokenStream>,
     /// Present if the code is generated with probes.
     pub(crate) probes: Option<&'a super::probes::Written>,
+    /// For each rule, an expression with its file and line.
+    pub(crate) places: &'a [TokenStream],
     /// The types that the plan has [in their shared form](crate::analysis::shared::retyped).
     pub families: Vec<Family>,
     /// The row views of attached timers, whose handles are stored in table rows.
@@ -97,6 +99,7 @@ impl<'a> Cx<'a> {
             buffered: RefCell::default(),
             hoisted: RefCell::default(),
             probes: None,
+            places: &[],
             families: Vec::new(),
             next: Cell::new(0),
         }
@@ -256,10 +259,7 @@ impl<'a> Cx<'a> {
     /// The text that identifies a rule in runtime messages: its file and line.
     pub fn rule_text(&self, rule: Option<ir::RuleId>) -> TokenStream {
         match rule {
-            Some(id) => {
-                let line = self.protocol.rules[id.index()].place.0.start().line;
-                quote!(::core::concat!(::core::file!(), ":", #line))
-            }
+            Some(id) => self.places[id.index()].clone(),
             None => quote!("a rule of the language's own"),
         }
     }

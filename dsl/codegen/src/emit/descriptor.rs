@@ -330,13 +330,9 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
 }
 
 /// Generates `__rules`, which gives the file and line of each rule for messages.
-pub(crate) fn rule_texts(protocol: &Protocol) -> TokenStream {
-    let lines = protocol.rules.iter().map(|r| {
-        let line = r.place.0.start().line;
-        quote!(::core::concat!(::core::file!(), ":", #line))
-    });
+pub(crate) fn rule_texts(places: &[TokenStream]) -> TokenStream {
     quote! {
-        const __RULES: &[&str] = &[#(#lines),*];
+        const __RULES: &[&str] = &[#(#places),*];
         #[cold]
         fn __rules(__rule: u32) -> &'static str {
             __RULES.get(__rule as usize).copied().unwrap_or("a rule of the language's own")

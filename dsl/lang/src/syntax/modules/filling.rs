@@ -10,7 +10,7 @@
 //!   may use the param elsewhere, so nothing can be renamed, and this is an error.
 
 use super::declared::{Bound, Column, Kind, Module, WORDS, named};
-use super::group;
+use super::{group, moved};
 use crate::diag::Diagnostic;
 use crate::expr::{captured, free, is_constant};
 use crate::names::numbered;
@@ -29,6 +29,8 @@ pub(super) struct Filling {
     own: BTreeMap<String, String>,
     /// The new names of variables that would collide.
     variables: BTreeMap<String, String>,
+    /// Whether an argument gets the span of the name that it replaces, so that a rule lies in one file.
+    pub moves_arguments: bool,
 }
 
 /// The syntactic context of tokens, which decides how column arguments are written there.
@@ -254,7 +256,7 @@ impl Filling {
             let Bound::Tokens(tokens) = bound else { continue };
             *tokens = names.tokens(tokens, Part::Rule, false, &mut Vec::new());
         }
-        Filling { params, own: self.own.clone(), variables: BTreeMap::new() }
+        Filling { params, own: self.own.clone(), variables: BTreeMap::new(), ..*self }
     }
 
     /// The new names of the module's private declarations.
@@ -319,7 +321,10 @@ impl Filling {
                     let new = if field || param { None } else { self.instead(tokens, at, part, errors) };
                     match new {
                         None => out.push(tree.clone()),
-                        Some(new) => {
+                        Some(mut new) => {
+                            if self.moves_arguments {
+                                new = moved(new.into_iter().collect(), name.span());
+                            }
                             // `Point { x }` binds `x` to the field of that name.
                             if fields && first && (next.is_none() || is_punct(next, ',')) {
                                 out.extend([tree.clone(), Punct::new(':', Spacing::Alone).into()]);

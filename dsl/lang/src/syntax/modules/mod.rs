@@ -14,7 +14,7 @@ use super::rules::docs_of;
 use super::statements::statements;
 use crate::diag::Diagnostic;
 use crate::ir::Protocol;
-use crate::token::cursor::{flatten, is_punct, is_word};
+use crate::token::cursor::{flatten, is_punct, is_word, join, span_of};
 use declared::{Module, Origin, named};
 use filling::{Filling, declared, flat_statements, relations};
 use proc_macro2::{Delimiter, Group, Ident, Literal, Punct, Spacing, Span, TokenStream, TokenTree};
@@ -43,7 +43,7 @@ pub const LIBRARY: &[(&str, &str)] = &[
 pub(crate) struct Used {
     /// The module's name.
     name: String,
-    /// The span of the module's body, if it is defined in this protocol.
+    /// The span of the module's body, if its tokens keep their spans.
     body: Option<Span>,
     /// The span of its name after `use module`. All tokens of an external module get this span.
     at: Span,
@@ -51,10 +51,16 @@ pub(crate) struct Used {
     arguments: Vec<(Span, Ident)>,
 }
 
+/// The paths of module files as the protocol writes them, by the [`Span::file`] of their tokens.
+pub(crate) type Paths = BTreeMap<String, String>;
+
 /// Expands all modules in a protocol. Returns the tokens and the uses.
+///
+/// With `paths`, the tokens of module files keep their spans, and the files are recorded there.
 pub(crate) fn expand(
     trees: Vec<TokenTree>,
     files: Files,
+    paths: Option<&mut Paths>,
     errors: &mut Vec<Diagnostic>,
 ) -> (Vec<TokenTree>, Vec<Used>) {
     let mut expander = Expander {
@@ -66,6 +72,7 @@ pub(crate) fn expand(
         used: Vec::new(),
         top: Vec::new(),
         unread: false,
+        paths,
         errors,
     };
     let rest = expander.declarations(&trees, files);
@@ -171,7 +178,7 @@ pub(crate) fn unroute(used: &[Used], p: &mut Protocol) {
 fn within(inner: Span, outer: Span) -> bool {
     let start = |s: Span| (s.start().line, s.start().column);
     let end = |s: Span| (s.end().line, s.end().column);
-    start(outer) <= start(inner) && end(inner) <= end(outer)
+    start(outer) <= start(inner) && end(inner) <= end(outer) && inner.file() == outer.file()
 }
 
 /// Whether a module is used somewhere in a protocol.
@@ -222,6 +229,8 @@ struct Expander<'a> {
     top: Vec<TokenTree>,
     /// Whether some module file could not be read.
     unread: bool,
+    /// Present if the tokens of module files keep their spans.
+    paths: Option<&'a mut Paths>,
     errors: &'a mut Vec<Diagnostic>,
 }
 
@@ -264,13 +273,18 @@ impl Expander<'_> {
             }
         };
         let mut errors = Vec::new();
-        for module in Module::all(&text, Origin::File, &mut errors) {
-            self.declare(module.placed(literal.span()));
+        let modules = Module::all(&text, Origin::File, &mut errors);
+        if let Some(paths) = &mut self.paths {
+            let spans =
+                modules.iter().map(|module| module.name.span()).chain(errors.iter().map(|d| d.primary.0));
+            paths.extend(spans.map(|span| (span.file(), path.value())));
+            modules.into_iter().for_each(|module| self.declare(module));
+        } else {
+            modules.iter().for_each(|module| self.declare(module.placed(literal.span())));
+            // Spans in another file are meaningless in this one.
+            errors.iter_mut().for_each(|d| (d.primary.0, d.labels) = (literal.span(), Vec::new()));
         }
-        // Spans in another file are meaningless in this one.
-        let at_literal =
-            |d: Diagnostic| Diagnostic::error(d.code, literal.span(), d.message).here("in this file");
-        self.errors.extend(errors.into_iter().map(at_literal));
+        self.errors.extend(errors);
     }
 
     fn declare(&mut self, module: Module) {
@@ -376,8 +390,10 @@ impl Expander<'_> {
             );
             return Vec::new();
         };
-        let module = if module.span.is_none() { Rc::new(module.placed(name.span())) } else { module };
         let origin = module.origin;
+        let keeps_spans = origin == Origin::File && self.paths.is_some();
+        let module =
+            if module.span.is_none() && !keeps_spans { Rc::new(module.placed(name.span())) } else { module };
         if scope.around.contains(&(text.clone(), origin)) {
             self.errors.push(
                 Diagnostic::error("module", name.span(), format!("`module {text}` uses itself"))
@@ -408,7 +424,10 @@ impl Expander<'_> {
         let given = module.arguments(name, arguments, self.errors);
         self.used.push(Used {
             name: text.clone(),
-            body: module.span,
+            body: match keeps_spans {
+                true => span_of(&module.body).map(|body| join(module.name.span(), body)),
+                false => module.span,
+            },
             at: name.span(),
             arguments: given
                 .iter()
@@ -433,7 +452,8 @@ impl Expander<'_> {
             }
         }
         let filling = Filling::new(&module, &called, given, &declares, &self.globals, self.errors);
-        let Some(filling) = filling else { return Vec::new() };
+        let Some(mut filling) = filling else { return Vec::new() };
+        filling.moves_arguments = keeps_spans;
         for hidden in filling.hidden() {
             if let Some(place) = self.mentioned.get(hidden) {
                 self.errors.push(
