@@ -52,6 +52,10 @@ include!(concat!(env!("OUT_DIR"), "/templates.rs"));
 /// anabranch_multi_paxos::replicate!(pub mod counter = Counter);
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # // Traces cite the file that has the rules.
+/// # let (file, line) = counter::protocol().rule_places[0].rsplit_once(':').ok_or("no line")?;
+/// # let rules = std::fs::read_to_string(file)?;
+/// # assert!(file.ends_with("templates.rs") && rules.lines().count() >= line.parse::<usize>()?);
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 /// let deployment = anabranch::deploy::Deployment::local(counter::protocol(), &[1, 3, 3]);
 /// let cluster = anabranch::embed::LocalCluster::start(std::sync::Arc::new(counter::protocol()), deployment)?;
