@@ -140,7 +140,13 @@ fn a_cloned_shard_keeps_no_foreign_entries() {
     for log in ["a", "b", "c", "d", "e", "f"] {
         assert!(dir.run(&format!("anabranch log read two.toml {log}")).contains(&format!("of-{log}")));
         assert_eq!(stored.matches(&format!("of-{log}")).count(), 1, "{stored}");
+        let found = dir.run(&format!("anabranch inspect two.toml entry --key {log}"));
+        assert!(found.contains(&format!("of-{log}")) && found.matches(" entry: ").count() == 1, "{found}");
     }
+    assert!(dir.run("anabranch inspect two.toml entry --key z 0").contains("entry: 0 rows"));
+    dir.fails("anabranch inspect two.toml entry --key a first", "column `offset: u64`");
+    dir.fails("anabranch inspect two.toml entry --key 1 2 3 4 5", "has fewer columns");
+    dir.fails("anabranch inspect two.toml --key a", "`--key` needs a table");
 }
 
 #[test]

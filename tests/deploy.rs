@@ -202,6 +202,7 @@ fn check_lifecycle(dir: &Path) {
     let out = run(&["inspect", path]);
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     assert!(text(&out.stdout).contains("coordinator.0: incarnation 1, ready"), "{}", text(&out.stdout));
+    assert!(text(&out.stdout).contains("commit reply"), "{}", text(&out.stdout));
     let out = run(&["inspect", path, "participant.1", "prepared", "--format", "json"]);
     let rows: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
     assert_eq!(rows["table"], "prepared");

@@ -202,12 +202,26 @@ impl Control {
     /// The rows of a table or view, sorted. A large table is read in chunks, so that the node does not stall. Rows may
     /// be missing if the table changes meanwhile.
     pub fn rows(&mut self, table: &str) -> Result<Vec<Value>, QueryError> {
-        self.read(table, "whole")
+        self.read(table, "rows", "whole")
     }
 
     /// Like [`Control::rows`], but truncates long byte strings for display.
     pub fn rows_in_brief(&mut self, table: &str) -> Result<Vec<Value>, QueryError> {
-        self.read(table, "brief")
+        self.read(table, "rows", "brief")
+    }
+
+    /// Like [`Control::rows`], but only the rows whose first columns equal `key`. The node looks up the whole key of a
+    /// table. Otherwise it may have to scan, in chunks.
+    pub fn find(&mut self, table: &str, key: &[Value]) -> Result<Vec<Value>, QueryError> {
+        let mut bytes = Vec::new();
+        if let Some((_, Schema::Tuple(columns))) = self.tables.iter().find(|(name, _)| name == table) {
+            let fits = key.len() <= columns.len()
+                && columns.iter().zip(key).all(|(column, value)| column.encode(value, &mut bytes).is_ok());
+            if !fits {
+                return Err(QueryError::Declined(format!("the key does not fit the columns of `{table}`")));
+            }
+        }
+        self.read(table, "find", &hex::encode(bytes))
     }
 
     /// Whether a table or view has rows.
@@ -217,17 +231,18 @@ impl Control {
         Ok(!self.ask(&question)?.1.is_empty())
     }
 
-    fn read(&mut self, table: &str, how: &str) -> Result<Vec<Value>, QueryError> {
+    fn read(&mut self, table: &str, query: &str, argument: &str) -> Result<Vec<Value>, QueryError> {
         let schema = self.tables.iter().find(|(name, _)| name == table).map(|(_, schema)| schema.clone());
-        let mut rows = Vec::new();
+        let (mut rows, mut skip) = (Vec::new(), 0);
         loop {
             // The node may run another version, with a different row schema.
             let shape = Schema::fingerprint("", &schema);
-            let (more, part) = self.ask(&format!("rows {table} {} {shape:016x} {how}", rows.len()))?;
+            let (more, part) = self.ask(&format!("{query} {table} {skip} {shape:016x} {argument}"))?;
             let schema = schema
                 .as_ref()
                 .ok_or_else(|| QueryError::Declined(format!("there is no table `{table}`")))?;
-            let mut input = Reader::new(&part);
+            let found = part.split_last_chunk::<8>().filter(|_| query == "find");
+            let mut input = Reader::new(found.map_or(&part[..], |(rows, _)| rows));
             while !input.rest().is_empty() {
                 rows.push(schema.decode(&mut input).map_err(|error| QueryError::Malformed(error.into()))?);
             }
@@ -236,6 +251,7 @@ impl Control {
                 rows.dedup();
                 return Ok(rows);
             }
+            skip = found.map_or(rows.len() as u64, |(_, examined)| u64::from_le_bytes(*examined));
         }
     }
 

@@ -427,6 +427,8 @@ pub(crate) struct Driver {
     role: &'static str,
     /// Relations of this role, for tools.
     tables: BTreeMap<String, Schema>,
+    /// The tags and names of the requests that this role responds to.
+    requests: Vec<(u16, &'static str)>,
 }
 
 impl Driver {
@@ -442,6 +444,9 @@ impl Driver {
             let columns = t.columns.into_iter().map(|(_, schema)| schema).collect();
             (t.name.to_string(), Schema::Tuple(columns))
         });
+        let requests =
+            setting.protocol.requests.iter().filter(|r| r.answered_by.contains(&setting.position.role));
+        let requests = requests.map(|request| (request.tag, request.name)).collect();
         let policy = GroupPolicy::of(&*setting.protocol, &setting.layout, setting.position.role);
         let world = World {
             slot: setting.remote.shared.slot,
@@ -495,6 +500,7 @@ impl Driver {
             stopping_since: None,
             role: setting.protocol.roles[usize::from(setting.position.role)],
             tables: tables.collect(),
+            requests,
         })
     }
 

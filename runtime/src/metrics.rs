@@ -2,10 +2,14 @@
 //!
 //! Tools also read statistics from nodes of other versions. Fields that such a node lacks keep their defaults.
 
-pub use anabranch_core::host::Counters;
+mod responses;
+
+pub use anabranch_core::host::{Counters, Responses};
 pub use anabranch_core::replica::ReplicaStatus;
+pub use responses::ResponseStats;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::time::{Duration, Instant};
 
@@ -89,6 +93,10 @@ pub struct NodeStats {
     pub replica: Option<ReplicaStatus>,
     /// The node's counters.
     pub counters: Counters,
+    /// The responses to each request that the node's role responds to, by outcome.
+    pub responses: Vec<ResponseStats>,
+    /// The number of rows of each table.
+    pub table_rows: BTreeMap<String, u64>,
 }
 
 /// A node's view of one peer.
@@ -415,6 +423,11 @@ impl NodeStats {
                 None => put(&format!("anabranch_{name}_total"), "counter", &[("", &value)]),
             }
         }
+        responses::prometheus(&self.node, &self.responses, &mut out);
+        out.push_str("# TYPE anabranch_table_rows gauge\n");
+        for (table, rows) in &self.table_rows {
+            let _ = writeln!(out, "anabranch_table_rows{{node=\"{}\",table=\"{table}\"}} {rows}", self.node);
+        }
         out
     }
 }
@@ -572,8 +585,12 @@ mod tests {
 
     #[test]
     fn prometheus_format() {
+        let mut responses = Responses { count: 9, sum_us: 20_500_000, ..Responses::default() };
+        (responses.buckets[0], responses.buckets[2], responses.buckets[16]) = (1, 2, 1);
         let stats = NodeStats {
             node: "a.0".into(),
+            responses: vec![ResponseStats { request: "put".into(), outcome: "reply".into(), responses }],
+            table_rows: [("kept".to_string(), 5)].into(),
             peers: vec![PeerStats { queued_bytes: 7, ..peer("b.0") }],
             counters: Counters { requests_in: 3, queued_peak: 9, ..Counters::default() },
             replica: Some(ReplicaStatus { lag: 4, ..ReplicaStatus::default() }),
@@ -585,6 +602,12 @@ mod tests {
             "# TYPE anabranch_queued_peak gauge\nanabranch_queued_peak{node=\"a.0\"} 9\n",
             "anabranch_peer_queued_bytes{node=\"a.0\",peer=\"b.0\"} 7\n",
             "anabranch_replica_lag_records{node=\"a.0\"} 4\n",
+            "anabranch_responses_total{node=\"a.0\",request=\"put\",outcome=\"reply\"} 9\n",
+            "seconds_bucket{node=\"a.0\",request=\"put\",outcome=\"reply\",le=\"0.0005\"} 3\n",
+            "seconds_bucket{node=\"a.0\",request=\"put\",outcome=\"reply\",le=\"+Inf\"} 4\n",
+            "seconds_sum{node=\"a.0\",request=\"put\",outcome=\"reply\"} 20.5\n",
+            "seconds_count{node=\"a.0\",request=\"put\",outcome=\"reply\"} 4\n",
+            "anabranch_table_rows{node=\"a.0\",table=\"kept\"} 5\n",
         ] {
             assert!(text.contains(line), "{text}");
         }

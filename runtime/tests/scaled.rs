@@ -2,6 +2,7 @@
 
 use anabranch::Exit;
 use anabranch::client::CallError;
+use anabranch::control::Control;
 use anabranch::core::data::Data;
 use anabranch::core::id::Req;
 use anabranch::core::node::{Layout, NodeIndex, NodePosition, Outbox, Protocol, Setup, TickArgs};
@@ -141,6 +142,13 @@ fn everything_reaches_its_partition() {
     });
     let layout = cluster.deployment().layout();
     assert_eq!(layout.nodes(), 2 + 2 * 3 + 3 * 4);
+    let worker = layout.index(NodePosition { role: 2, instance: 0, partition: 0 });
+    let mut control = Control::connect(works::protocol(), cluster.deployment(), worker).expect("it runs");
+    let rows = control.rows("kept").expect("rows");
+    assert_eq!(control.stats().expect("stats").table_rows["kept"], rows.len() as u64);
+    let key = &rows[0].columns()[..1];
+    assert_eq!(control.find("kept", key).expect("rows"), rows[..1]);
+    assert!(control.find("kept", &[key[0].clone(), Value::Int(1000)]).expect("rows").is_empty());
     assert_eq!(
         cluster.deployment().node_name(layout.index(NodePosition { role: 1, instance: 1, partition: 2 })),
         "counter.1.2"

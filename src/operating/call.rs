@@ -79,12 +79,22 @@ fn arguments(protocol: &dyn Protocol, info: &RequestInfo, texts: &[String]) -> R
         let message = format!("{} takes {takes}, not {}", signature(protocol, info), texts.len());
         return Err(usage(message));
     }
+    parse_values(protocol, "argument", &info.args, texts)
+}
+
+/// Parses a value for each of the first `columns`. An error names such a column as `what`.
+pub(super) fn parse_values(
+    protocol: &dyn Protocol,
+    what: &str,
+    columns: &[(&str, Schema)],
+    texts: &[String],
+) -> Result<Vec<Value>> {
     let parse = |((name, schema), text): (&(&str, Schema), &String)| {
         schema
             .parse(text, protocol.roles)
-            .map_err(|e| usage(format!("argument `{name}: {}`: {e}\n  {text}", schema.named(protocol.roles))))
+            .map_err(|e| usage(format!("{what} `{name}: {}`: {e}\n  {text}", schema.named(protocol.roles))))
     };
-    info.args.iter().zip(texts).map(parse).collect()
+    columns.iter().zip(texts).map(parse).collect()
 }
 
 fn report(

@@ -4,6 +4,7 @@ use crate::Protocols;
 use crate::args::{Format, Inspect};
 use crate::deployment::{nodes, running};
 use crate::exit::{Exit, Result, usage};
+use crate::operating::call::parse_values;
 use crate::operating::status::groups::duty;
 use crate::table;
 use anabranch::control::QueryError;
@@ -14,32 +15,46 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::json::object;
 use anabranch::members::connect;
-use anabranch::metrics::NodeStats;
+use anabranch::metrics::{NodeStats, ResponseStats, Responses};
 use serde_json::json;
 
 /// Runs the subcommand.
 pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
     let (protocol, deployment) = running(&args.deployment, protocols)?;
-    let mut exit = Exit::Ok;
+    let is_table =
+        |name: &str| deployment.find(name).is_none() && protocol.tables.iter().any(|t| t.name == name);
+    let (named, table) = match (args.node.as_deref(), args.table.as_deref()) {
+        (Some(name), None) if is_table(name) => (None, Some(name)),
+        both => both,
+    };
     // Each replica has counters, but only a primary shows tables.
-    let chosen = match (args.node.as_deref(), &args.table) {
+    let chosen = match (named, table) {
         (None, None) => deployment.nodes(),
         (name, _) => nodes(&deployment, name)?,
     };
+    if table.is_none() && !args.key.is_empty() {
+        return Err(usage("`--key` needs a table\n  help: write `inspect FILE [NODE] TABLE --key VALUE…`"));
+    }
+    let (mut exit, mut printed) = (Exit::Ok, false);
     for node in chosen {
         let name = deployment.node_name(node);
-        let shown = match &args.table {
-            Some(table) => rows(args, protocol, &deployment, node, table)?,
+        let shown = match table {
+            Some(table) => {
+                rows(args, protocol, &deployment, node, table, named.is_some())?.map(|any| printed |= any)
+            }
             None => counters(args, protocol, &deployment, node),
         };
         let is_spare = || deployment.directory().is_ok_and(|directory| directory.is_absent(node.0));
         if let Err(error) = shown
-            && (args.node.is_some() || !is_spare())
+            && (named.is_some() || !is_spare())
         {
             // Continue with the other nodes.
             eprintln!("error: {name}: {error}");
             exit = Exit::Failure;
         }
+    }
+    if let (Some(table), false, Exit::Ok, Format::Text) = (table, printed, exit, args.format) {
+        println!("{table}: {}", count(0, "row"));
     }
     Ok(exit)
 }
@@ -91,22 +106,43 @@ fn describe(stats: &NodeStats) -> String {
             rows.push(vec![name.clone(), text]);
         }
     }
+    let tables = stats.table_rows.iter().filter(|(_, rows)| **rows > 0);
+    rows.extend(tables.map(|(name, &rows)| vec![format!("table {name}"), count(rows as usize, "row")]));
+    for ResponseStats { request, outcome, responses } in &stats.responses {
+        if responses.count > 0 {
+            rows.push(vec![format!("{request} {outcome}"), summary(responses)]);
+        }
+    }
     out + &table::columns(&rows)
 }
 
+/// The number of responses, with their mean latency and the bucket of the 99th percentile if those are known.
+fn summary(responses: &Responses) -> String {
+    let (count, timed, ms) = (responses.count, responses.timed(), |us: u64| us as f64 / 1e3);
+    let Some(mean) = responses.sum_us.checked_div(timed) else { return count.to_string() };
+    let covers = |last: &usize| responses.buckets[..=*last].iter().sum::<u64>() >= timed - timed / 100;
+    let bounds = Responses::BOUNDS_US;
+    match (0..bounds.len()).find(covers) {
+        Some(bucket) => format!("{count}, mean {} ms, 99% within {} ms", ms(mean), ms(bounds[bucket])),
+        None => format!("{count}, mean {} ms, over 1% above {} ms", ms(mean), ms(bounds[bounds.len() - 1])),
+    }
+}
+
+/// Prints a node's rows of `table`, and returns whether it did. Unless the node `is_named`, it is skipped if it lacks the
+/// table or the key.
 fn rows(
     args: &Inspect,
     protocol: &dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
     table: &str,
-) -> Result<std::result::Result<(), QueryError>> {
+    is_named: bool,
+) -> Result<std::result::Result<bool, QueryError>> {
     let role = deployment.position(node).map_or(0, |position| position.role);
     let tables = &protocol.tables;
     let Some(info) = tables.iter().find(|t| t.name == table && t.role == role) else {
-        // If no node is named, skip the nodes whose role does not have this table.
-        if args.node.is_none() && tables.iter().any(|t| t.name == table) {
-            return Ok(Ok(()));
+        if !is_named {
+            return Ok(Ok(false));
         }
         let all: Vec<&str> = tables.iter().filter(|t| t.role == role && !t.ghost).map(|t| t.name).collect();
         let role = protocol.roles[usize::from(role)];
@@ -117,8 +153,16 @@ fn rows(
     if info.ghost {
         return Err(usage(format!("`{table}` is a ghost: only `verify` keeps its rows")));
     }
-    let found = connect(protocol, deployment, node).and_then(|mut c| c.rows(table));
+    if args.key.len() > info.columns.len() {
+        let columns = Vec::from_iter(info.columns.iter().map(|column| column.0)).join(", ");
+        let values = count(args.key.len(), "value");
+        return Err(usage(format!("`--key` has {values}, but `{table}({columns})` has fewer columns")));
+    }
+    let key = parse_values(protocol, "column", &info.columns, &args.key)?;
+    let found = connect(protocol, deployment, node)
+        .and_then(|mut c| if key.is_empty() { c.rows(table) } else { c.find(table, &key) });
     let rows = match found {
+        Ok(rows) if rows.is_empty() && !key.is_empty() && !is_named => return Ok(Ok(false)),
         Ok(rows) => rows,
         Err(error) => return Ok(Err(error)),
     };
@@ -138,7 +182,7 @@ fn rows(
             }
         }
     }
-    Ok(Ok(()))
+    Ok(Ok(true))
 }
 
 /// Formats rows as a table with a header line.

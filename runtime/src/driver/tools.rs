@@ -2,18 +2,20 @@
 //!
 //! The first byte of a response says what follows: 0 for a complete result, 1 for a chunk of the requested rows, 2 for
 //! an error message. A tool reads a large table by requesting the rows after those that it has. The node keeps working
-//! between chunks, so the table may change.
+//! between chunks, so the table may change. The response to `find` has only the rows that begin with a key, and ends with
+//! the number of candidates examined so far, as eight bytes.
 
 use super::Driver;
 use crate::calls::Calling;
 use crate::data_dir::Store;
-use crate::metrics::{NodeStats, PeerStats, Usage};
+use crate::metrics::{NodeStats, PeerStats, ResponseStats, Usage};
 use anabranch_core::data::Schema;
 use anabranch_core::host::PeerStatus;
 use anabranch_core::node::NodeIndex;
 use anabranch_core::replica::SLOTS;
 use anabranch_core::value::Value;
-use std::collections::BTreeSet;
+use anabranch_core::wire::Reader;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -75,14 +77,21 @@ impl Driver {
                     _ => response(2, b"this process cannot start further replicas"),
                 }
             }
-            ["rows", ..] if self.primary.is_some() && self.incarnation == 0 => {
+            ["rows" | "find", ..] if self.is_standby() => {
                 response(2, format!("{} is a standby: ask its primary", self.name).as_bytes())
             }
             ["rows", name, skip, shape, how] => {
-                self.rows(name, skip.parse().unwrap_or(0), shape, how == "brief")
+                self.rows(name, skip.parse().unwrap_or(0), shape, how == "brief", None)
+            }
+            ["find", name, skip, shape, key] => {
+                self.rows(name, skip.parse().unwrap_or(0), shape, false, Some(key))
             }
             _ => response(2, b"unknown question"),
         }
+    }
+
+    fn is_standby(&self) -> bool {
+        self.primary.is_some() && self.incarnation == 0
     }
 
     fn set_replica(&mut self, slot: &str, address: &str, now: Duration) -> Vec<u8> {
@@ -167,9 +176,27 @@ impl Driver {
                 .collect(),
             replica: None,
             counters,
+            responses: self.requests.iter().flat_map(|&(tag, name)| self.responses(tag, name)).collect(),
+            table_rows: if self.is_standby() { BTreeMap::new() } else { self.table_rows() },
         };
         self.describe_replica(&mut stats);
         stats
+    }
+
+    fn responses(&self, tag: u16, name: &'static str) -> impl Iterator<Item = ResponseStats> {
+        let all = ["reply", "refusal", "redirect"].into_iter().zip(self.host.responses(tag));
+        all.map(move |(outcome, responses)| ResponseStats {
+            request: name.into(),
+            outcome: outcome.into(),
+            responses,
+        })
+    }
+
+    /// The sizes of the tables that are not ghosts.
+    fn table_rows(&self) -> BTreeMap<String, u64> {
+        let sizes =
+            self.host.node().table_sizes().into_iter().filter(|(name, _)| self.tables.contains_key(*name));
+        sizes.map(|(name, rows)| (name.to_string(), rows as u64)).collect()
     }
 
     /// Names the members that the node has halted for, or waits for at the restart barrier.
@@ -204,11 +231,10 @@ impl Driver {
         self.host.node().some_rows(view, 0, ALARMS).into_iter().flatten().filter_map(text).collect()
     }
 
-    fn rows(&self, name: &str, skip: usize, shape: &str, brief: bool) -> Vec<u8> {
-        let rows = self.host.node().some_rows(name, skip, PORTION);
-        let (Some(schema), Some(rows)) = (self.tables.get(name), rows) else {
-            let kept = |name: &&String| self.host.node().some_rows(name, 0, 0).is_some();
-            let names: Vec<&str> = self.tables.keys().filter(kept).map(String::as_str).collect();
+    fn rows(&self, name: &str, skip: usize, shape: &str, brief: bool, key: Option<&str>) -> Vec<u8> {
+        let kept = |name: &str| self.host.node().some_rows(name, 0, 0).is_some();
+        let Some(schema) = self.tables.get(name).filter(|_| kept(name)) else {
+            let names: Vec<&str> = self.tables.keys().map(String::as_str).filter(|name| kept(name)).collect();
             let (what, why) = match self.tables.contains_key(name) {
                 true => ("keeps no rows of", ", since its rules need no list of them"),
                 false => ("has no table or view", ""),
@@ -222,8 +248,20 @@ impl Driver {
             );
             return response(2, message.as_bytes());
         }
+        let Some(first_columns) = decode_key(schema, key.unwrap_or("")) else {
+            return response(2, format!("the key does not fit the columns of `{name}`").as_bytes());
+        };
+        let rows = self.host.node().candidate_rows(name, &first_columns, skip, PORTION).unwrap_or_default();
+        let portion = |is_partial: bool, bytes: &[u8], examined: usize| {
+            let mut payload = response(u8::from(is_partial), bytes);
+            if key.is_some() {
+                payload.extend((skip.saturating_add(examined) as u64).to_le_bytes());
+            }
+            payload
+        };
         let mut bytes = Vec::new();
-        for row in &rows {
+        for (at, row) in rows.iter().enumerate().filter(|(_, row)| row.columns().starts_with(&first_columns))
+        {
             let start = bytes.len();
             let encoded = match brief {
                 true => schema.encode(&shortened(row), &mut bytes),
@@ -233,11 +271,21 @@ impl Driver {
                 return response(2, format!("a row of `{name}` has another shape: {mismatch}").as_bytes());
             }
             if start > 0 && bytes.len() > PORTION_BYTES {
-                return response(1, &bytes[..start]);
+                return portion(true, &bytes[..start], at);
             }
         }
-        response(u8::from(rows.len() == PORTION), &bytes)
+        portion(rows.len() == PORTION, &bytes, rows.len())
     }
+}
+
+/// Decodes the first columns of a row, from their wire form in hexadecimal.
+fn decode_key(row: &Schema, text: &str) -> Option<Vec<Value>> {
+    let (Schema::Tuple(columns), Ok(bytes)) = (row, hex::decode(text)) else { return None };
+    let (mut input, mut key) = (Reader::new(&bytes), Vec::new());
+    while !input.is_empty() {
+        key.push(columns.get(key.len())?.decode(&mut input).ok()?);
+    }
+    Some(key)
 }
 
 fn peer(seen: &PeerStatus<'_>) -> PeerStats {

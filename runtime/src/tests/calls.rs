@@ -318,6 +318,8 @@ fn a_large_table_is_read_in_portions() {
         Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0)).expect("control");
     let before = control.stats().expect("stats").counters.rounds;
     assert_eq!(control.rows("state").expect("rows"), Large.rows());
+    let last = Large.rows().pop().expect("a row");
+    assert_eq!(control.find("state", last.columns()).expect("rows"), std::slice::from_ref(&last));
     let rounds = control.stats().expect("stats").counters.rounds - before;
     assert!(rounds >= 3, "the node does a round of its own work between portions: {rounds}");
 }

@@ -35,7 +35,7 @@ impl Cx<'_> {
         let after = self.after();
         let begin = self.begin();
         let open = self.open();
-        let facts = self.collect_facts();
+        let (facts, sizes) = (self.collect_facts(), self.table_sizes());
         let timers_end = self.timers_end();
         let (durability, output_external) = (self.durability(), self.output_external());
         let input = self.input();
@@ -218,9 +218,15 @@ impl Cx<'_> {
                 fn some_rows(&self, __name: &str, __skip: usize, __most: usize)
                     -> ::core::option::Option<::std::vec::Vec<__core::value::Value>>
                 {
-                    let __names = &Self::__NAMES[..Self::__STATES];
-                    __core::tables::erased::some_rows(__names, &|__r, __p| self.__scan(__r, __p), __name, __skip, __most)
+                    __core::node::Node::candidate_rows(self, __name, &[], __skip, __most)
                 }
+                fn candidate_rows(&self, __name: &str, __key: &[__core::value::Value], __skip: usize, __most: usize)
+                    -> ::core::option::Option<::std::vec::Vec<__core::value::Value>>
+                {
+                    let __names = &Self::__NAMES[..Self::__STATES];
+                    __core::tables::erased::candidate_rows(__names, &|__r, __p| self.__scan(__r, __p), __name, __key, __skip, __most)
+                }
+                #sizes
                 fn facts(&self) -> __core::tables::erased::Facts {
                     ::core::clone::Clone::clone(&self.__facts)
                 }

@@ -64,6 +64,8 @@ impl Traced {
 
 /// A page of a relation's rows, being collected.
 pub struct Page {
+    /// The first columns of the wanted rows. The page also accepts other rows.
+    pub key: Vec<Value>,
     skip: usize,
     most: usize,
     rows: Vec<Value>,
@@ -89,9 +91,16 @@ impl Page {
 /// them.
 pub type Scan<'a> = &'a dyn Fn(usize, &mut Page) -> bool;
 
-/// See [`crate::node::Node::some_rows`].
-pub fn some_rows(names: &[&str], scan: Scan<'_>, name: &str, skip: usize, most: usize) -> Option<Vec<Value>> {
-    let mut page = Page { skip, most, rows: Vec::new() };
+/// See [`crate::node::Node::candidate_rows`].
+pub fn candidate_rows(
+    names: &[&str],
+    scan: Scan<'_>,
+    name: &str,
+    key: &[Value],
+    skip: usize,
+    most: usize,
+) -> Option<Vec<Value>> {
+    let mut page = Page { key: key.to_vec(), skip, most, rows: Vec::new() };
     scan(names.iter().position(|known| *known == name)?, &mut page).then_some(page.rows)
 }
 
@@ -102,7 +111,7 @@ pub type Facts = BTreeMap<&'static str, Vec<Value>>;
 pub fn facts(names: &[&'static str], scan: Scan<'_>) -> Facts {
     let mut facts = Facts::new();
     for (number, name) in names.iter().enumerate() {
-        let mut page = Page { skip: 0, most: usize::MAX, rows: Vec::new() };
+        let mut page = Page { key: Vec::new(), skip: 0, most: usize::MAX, rows: Vec::new() };
         if scan(number, &mut page) && !page.rows.is_empty() {
             page.rows.sort_unstable();
             page.rows.dedup();

@@ -1,6 +1,7 @@
 //! Decoding requests and messages into a node, and reading its rows back.
 
-use crate::analysis::storage::Shape;
+use crate::analysis::containers::Physical;
+use crate::analysis::storage::{AccessPath, Shape};
 use crate::emit::context::Cx;
 use crate::tokens::{field, inbox_field, tuple};
 use anabranch_lang::ir::{self, RelationKind};
@@ -148,7 +149,43 @@ impl Cx<'_> {
             let traced = field("sh", rel);
             return Some(quote!(self.#traced.fill(__page); return self.__trace;));
         }
-        self.scan_columns(rel, |columns| quote!(if !__page.offer(&[#(#columns),*]) { return true; }))
+        let offer = |columns: &[TokenStream]| quote!(if !__page.offer(&[#(#columns),*]) { return true; });
+        let scan = self.scan_columns(rel, offer)?;
+        let Some(index) = self.first_index(rel).filter(|index| !index.prefix.is_empty()) else {
+            return Some(scan);
+        };
+        let names = Vec::from_iter(index.prefix.iter().map(|c| format_ident!("__key{c}")));
+        let values = index.prefix.iter().map(|&c| {
+            let ty = self.ty(&self.rel(rel).columns[c]);
+            quote!(__page.key.get(#c).and_then(<#ty as __core::data::Data>::from_value))
+        });
+        let known = Vec::from_iter(index.prefix.iter().zip(&names).map(|(&c, name)| (c, quote!(&#name))));
+        let rows = self.rows_by_path(rel, AccessPath::Index(index), &known, false);
+        let lookup = rows.open(offer(&rows.columns));
+        Some(quote! {
+            if let (#(::core::option::Option::Some(#names),)*) = (#(#values,)*) { #lookup } else { #scan }
+        })
+    }
+
+    /// The index that holds the rows of a declared table.
+    fn first_index(&self, rel: RelIx) -> Option<&Physical> {
+        match (&self.rel(rel).class, self.rel(rel).source, &self.store(rel).shape) {
+            (Class::Table, Some(_), Shape::State { indexes, .. }) => indexes.first(),
+            _ => None,
+        }
+    }
+
+    /// Generates `Node::table_sizes`.
+    pub(super) fn table_sizes(&self) -> TokenStream {
+        let sizes = self.all().filter_map(|rel| {
+            let (name, index) = (self.name(rel), self.first_index(rel)?.read());
+            Some(quote!((#name, #index.len())))
+        });
+        quote!(
+            fn table_sizes(&self) -> ::std::vec::Vec<(&'static str, usize)> {
+                ::std::vec![#(#sizes),*]
+            }
+        )
     }
 
     /// Generates `__scan`, which lists the rows of a named relation (state relations are numbered first), and
