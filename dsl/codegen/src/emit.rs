@@ -20,6 +20,7 @@ mod leaves;
 mod node;
 mod pipeline;
 pub(crate) mod probes;
+mod ranges;
 mod routing;
 mod shared;
 mod sole;

@@ -548,7 +548,7 @@ impl Walk<'_> {
                     (Count | CountDistinct | Index | IndexBy, _) | (_, None) => {
                         Ty::Int(super::ty::Width::U64)
                     }
-                    (Collect, Some(ty)) => Ty::List(Box::new(ty.clone())),
+                    (Collect | Least | Greatest, Some(ty)) => Ty::List(Box::new(ty.clone())),
                     (Sum | Min | Max | MinBy | MaxBy | Choose | FirstGap, Some(ty)) => ty.clone(),
                 }
             }

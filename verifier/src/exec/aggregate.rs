@@ -127,6 +127,12 @@ fn aggregate(function: F, f: usize, members: &BTreeMap<Contribution, i64>, seed:
             items.sort();
             Value::List(items.into())
         }
+        F::Least | F::Greatest => {
+            let positions = 0..firsts().map(symbol::number).min().expect("not empty");
+            let mut values: BTreeSet<&Value> = combined().map(|(_, value)| value).collect();
+            let next = |_| if function == F::Least { values.pop_first() } else { values.pop_last() };
+            Value::List(positions.map_while(next).cloned().collect::<Vec<_>>().into())
+        }
         F::Choose => {
             let lot = |v: &&Value| (tick_values::hash(std::slice::from_ref(*v), seed), (*v).clone());
             firsts().min_by_key(lot).expect("not empty").clone()

@@ -159,6 +159,17 @@ fn aggregate(function: AggregateFn, all: &[Vec<Value>], seed: u64) -> Value {
             items.sort();
             Value::List(items.into())
         }
+        AggregateFn::Least | AggregateFn::Greatest => {
+            let length = first().map(number).min().expect("groups are not empty");
+            let mut items: Vec<Value> = all.iter().map(|args| args[1].clone()).collect();
+            items.sort();
+            items.dedup();
+            if function == AggregateFn::Greatest {
+                items.reverse();
+            }
+            items.truncate(usize::try_from(length.max(0)).unwrap_or(usize::MAX));
+            Value::List(items.into())
+        }
         AggregateFn::Choose => {
             let lot = |x: &&Value| (tick_values::hash(std::slice::from_ref(*x), seed), (*x).clone());
             first().min_by_key(lot).expect("groups are not empty").clone()

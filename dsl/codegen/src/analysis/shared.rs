@@ -5,9 +5,9 @@
 
 use super::aggregate::{chosen_ty, spec_of};
 use super::plan::pipelines;
-use super::types::{consists_of_scalars, resolved};
+use super::types::consists_of_scalars;
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::{self, AggregateFn, Protocol, RelationKind, Tokens};
+use anabranch_lang::ir::{self, Protocol, RelationKind, Tokens};
 use anabranch_lang::plan::{
     AggregateSpec, Class, Col, Column, Emit, InputKind, Op, PExpr, Pipeline, RelIx, Relation, RolePlan, Slot,
     Start, Step, Variable, ViewKind,
@@ -49,7 +49,7 @@ pub(crate) enum Family {
 impl Family {
     /// The family of a type, after resolving the protocol's aliases.
     pub fn of(protocol: &Protocol, ty: &Tokens) -> Option<Family> {
-        let name = resolved(protocol, ty).replace(' ', "");
+        let name = protocol.resolved(ty).replace(' ', "");
         if ["String", "std::string::String", "::std::string::String"].contains(&&*name) {
             return Some(Family::String);
         }
@@ -86,7 +86,7 @@ pub(crate) fn retyped(protocol: &Protocol, plan: &RolePlan, families: &[Family])
             &mut relation.class
         {
             spec.group.iter_mut().for_each(|(_, ty)| retype(ty));
-            let kept = spec.functions.iter_mut().filter(|f| f.function != AggregateFn::Collect);
+            let kept = spec.functions.iter_mut().filter(|f| !f.function.is_list());
             kept.flat_map(|f| &mut f.args).for_each(retype);
         }
     }

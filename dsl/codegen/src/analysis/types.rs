@@ -6,17 +6,7 @@ use std::collections::BTreeSet;
 
 /// Whether a type is an integer type, after resolving the protocol's aliases.
 pub fn is_integer(protocol: &ir::Protocol, ty: &ir::Tokens) -> bool {
-    INTEGERS.contains(&&*resolved(protocol, ty))
-}
-
-/// The text of a type, or of the type that it is an alias of.
-pub fn resolved(protocol: &ir::Protocol, ty: &ir::Tokens) -> String {
-    let mut text = ty.stream().to_string();
-    for _ in &protocol.aliases {
-        let Some(alias) = protocol.aliases.iter().find(|alias| alias.name == text) else { break };
-        text = alias.ty.stream().to_string();
-    }
-    text
+    INTEGERS.contains(&&*protocol.resolved(ty))
 }
 
 /// Whether a type is made only of built-in types that own no memory, and of the types named `also`.

@@ -28,9 +28,20 @@ enum Loop {
     Around { prelude: TokenStream, item: TokenStream, rows: TokenStream },
     /// `if condition`.
     If { prelude: TokenStream, condition: TokenStream },
+    /// `loop { next .. }`, where `next` binds the row or leaves the loop.
+    Until { prelude: TokenStream, next: TokenStream },
 }
 
 impl Candidates {
+    /// The rows that the statements `next` bind, one each time, until they `break`.
+    pub fn until(
+        prelude: TokenStream,
+        next: TokenStream,
+        columns: Vec<TokenStream>,
+        covered: Vec<usize>,
+    ) -> Self {
+        Candidates { kind: Loop::Until { prelude, next }, columns, covered }
+    }
     /// Wraps `inner` in the loop.
     pub fn open(&self, inner: TokenStream) -> TokenStream {
         match &self.kind {
@@ -40,6 +51,7 @@ impl Candidates {
             }
             Loop::Around { prelude, item, rows } => quote!({ #prelude for #item in #rows { #inner } }),
             Loop::If { prelude, condition } => quote!({ #prelude if #condition { #inner } }),
+            Loop::Until { prelude, next } => quote!({ #prelude loop { #next #inner } }),
         }
     }
     /// Wraps `inner` in comparisons for the `known` columns that the loop does not cover.
@@ -331,26 +343,10 @@ impl Cx<'_> {
         let keep =
             quote!({ let __row: #row_ty = #row; if self.#net.sign(&__row) <= 0 { #olds.push(__row); } });
         let first = now.open(now.filtered(known, keep));
-        let gone_row = format_ident!("__gone");
-        let gone: Vec<_> = (0..self.rel(rel).columns.len()).map(|i| field_ref(&gone_row, i)).collect();
-        let push = known.iter().fold(
-            quote!(#olds.push(::core::clone::Clone::clone(__gone));),
-            |inner, (c, value)| {
-                let column = &gone[*c];
-                quote!(if *(#column) == *(#value) { #inner })
-            },
-        );
         let declare =
             quote!(let mut #olds: __core::tables::Few<#row_ty> = ::core::default::Default::default(););
-        let disappeared = match &now.covered[..] {
-            [] => quote!(disappeared()),
-            columns => {
-                let all: Vec<_> = gone.iter().cloned().enumerate().collect();
-                let (key, of_row) = (key_of(known, columns), key_of(&all, columns));
-                quote!(disappeared_with(&[#(#columns),*], || #key, |__gone: &#row_ty| #of_row))
-            }
-        };
-        let fill = quote!(#first for __gone in self.#net.#disappeared { #push });
+        let disappeared = self.push_disappeared(rel, &olds, known, &now.covered);
+        let fill = quote!(#first #disappeared);
         let prelude = if known.is_empty() {
             // The old rows are the same for every row of the pipeline, so collect them on first use.
             let filled = self.fresh("filled");
@@ -364,6 +360,32 @@ impl Cx<'_> {
             columns: (0..self.rel(rel).columns.len()).map(|i| field_ref(&t, i)).collect(),
             covered: known.iter().map(|k| k.0).collect(),
         }
+    }
+
+    /// Generates code that adds to `list` the rows with the `known` values that were removed since *before*. They are
+    /// found by the columns `hashed`.
+    pub(crate) fn push_disappeared(
+        &self,
+        rel: RelIx,
+        list: &Ident,
+        known: &[(usize, TokenStream)],
+        hashed: &[usize],
+    ) -> TokenStream {
+        let (net, row_ty, row) = (field("o", rel), self.row_ty(rel), format_ident!("__gone"));
+        let gone: Vec<_> = (0..self.rel(rel).columns.len()).map(|c| (c, field_ref(&row, c))).collect();
+        let push =
+            known.iter().fold(quote!(#list.push(::core::clone::Clone::clone(#row));), |inner, (c, value)| {
+                let column = &gone[*c].1;
+                quote!(if *(#column) == *(#value) { #inner })
+            });
+        let disappeared = match hashed {
+            [] => quote!(disappeared()),
+            columns => {
+                let (key, of_row) = (key_of(known, columns), key_of(&gone, columns));
+                quote!(disappeared_with(&[#(#columns),*], || #key, |#row: &#row_ty| #of_row))
+            }
+        };
+        quote!(for #row in self.#net.#disappeared { #push })
     }
 
     /// Wraps `inner` in an access. `start` is the row that the pipeline started from.
@@ -388,7 +410,10 @@ impl Cx<'_> {
                 _ => None,
             })
             .collect();
-        let rows = self.candidates(access.rel, access.version, access.index, &known);
+        let rows = match &access.range {
+            Some(range) => self.range_rows(vars, access, range, &known),
+            None => self.candidates(access.rel, access.version, access.index, &known),
+        };
         let mut inner = inner;
         if access.exclude_start {
             let same = start.iter().zip(&rows.columns).map(|(a, b)| quote!(*(#a) == *(#b)));
@@ -473,7 +498,7 @@ impl Cx<'_> {
 }
 
 /// Builds a key tuple from the known columns.
-fn key_of(known: &[(usize, TokenStream)], columns: &[usize]) -> TokenStream {
+pub(super) fn key_of(known: &[(usize, TokenStream)], columns: &[usize]) -> TokenStream {
     tuple(columns.iter().map(|c| {
         let value = known_column(known, *c);
         quote!(::core::clone::Clone::clone(#value))

@@ -100,6 +100,10 @@ impl Cx<'_> {
                     let x = arg(0);
                     quote!(__core::tables::fold::Bag<#x>)
                 }
+                F::Least | F::Greatest => {
+                    let (x, values) = (arg(1), if is_event { quote!(Gathered) } else { quote!(Bag) });
+                    quote!(__core::tables::fold::Page<__core::tables::fold::#values<#x>>)
+                }
                 F::FirstGap => {
                     let x = arg(0);
                     quote!(__core::tables::fold::Gaps<#x>)
@@ -114,7 +118,7 @@ impl Cx<'_> {
         let spec = self.aggregate(rel);
         let column = spec.plain.as_ref()?.iter().position(|slot| *slot == spec.group.len() + j)?;
         let is_view = matches!(self.rel(rel).class, Class::View { .. });
-        self.shared_column(rel, column).filter(|_| is_view && spec.functions[j].function == F::Collect)
+        self.shared_column(rel, column).filter(|_| is_view && spec.functions[j].function.is_list())
     }
     /// The type of the result of aggregate `j`.
     pub(crate) fn result_ty(&self, rel: RelIx, j: usize) -> TokenStream {
@@ -122,8 +126,8 @@ impl Cx<'_> {
         match f.function {
             F::Count | F::CountDistinct | F::Index | F::IndexBy => quote!(u64),
             F::MinBy | F::MaxBy => self.argument(f, 1),
-            F::Collect => {
-                let x = self.argument(f, 0);
+            F::Collect | F::Least | F::Greatest => {
+                let x = self.argument(f, f.args.len() - 1);
                 self.shared_list(rel, j).cloned().unwrap_or_else(|| quote!(::std::vec::Vec<#x>))
             }
             _ => self.argument(f, 0),
@@ -169,6 +173,10 @@ impl Cx<'_> {
                 let x = &args[0];
                 quote!(__acc.#j.add(#x, #weight);)
             }
+            F::Least | F::Greatest => {
+                let (n, x) = (&args[0], &args[1]);
+                quote!(__acc.#j.add(__core::tables::fold::length(#n), #x, #weight);)
+            }
             // Numbers are assigned later, in `finish`.
             F::Index | F::IndexBy => quote!(),
         }
@@ -193,6 +201,8 @@ impl Cx<'_> {
             F::MinBy => quote!(__core::tables::fold::min_by(&__acc.#j)#some),
             F::MaxBy => quote!(__core::tables::fold::max_by(&__acc.#j)#some),
             F::Collect => quote!(__acc.#j.collect()),
+            F::Least => quote!(__acc.#j.least()),
+            F::Greatest => quote!(__acc.#j.greatest()),
             F::Choose => quote!(__core::tables::fold::choose(&__acc.#j, __args.seed)#some),
             F::FirstGap => quote!(match __acc.#j.first() {
                 ::core::option::Option::Some(__gap) => __gap,
@@ -214,7 +224,7 @@ impl Cx<'_> {
                 _ => None,
             };
             match result
-                .filter(|j| spec.functions[*j].function == F::Collect)
+                .filter(|j| spec.functions[*j].function.is_list())
                 .map(|j| format_ident!("__result{j}"))
             {
                 Some(list) if is_shared(&ty) => quote!(<#ty as __Stored>::from_user(#list)),

@@ -50,7 +50,11 @@ impl Cx<'_> {
                 self.emit_row(*rel, row, rule, mode)
             }
             Emit::Contribute { rel, group, args, binding } => {
-                self.contribute(vars, *rel, group, args, binding, mode)
+                let (contribution, paging) = (
+                    self.contribute(vars, *rel, group, args, binding, mode),
+                    self.count_for_page(tail, *rel),
+                );
+                quote!({ #contribution #paging })
             }
             Emit::Next { rel, args } => {
                 let (row, next) = (self.row(vars, *rel, args), field("x", *rel));
@@ -251,7 +255,7 @@ impl Cx<'_> {
             }
             _ => quote!(let __acc = self.#groups.group(#group);),
         };
-        quote!({ #(#values)* #open #(#adds)* let _ = __acc; })
+        quote!(#(#values)* #open #(#adds)* let _ = __acc;)
     }
 
     /// Generates the sending of a message. The local `encoded` serves all matches that send the same one.

@@ -235,8 +235,8 @@ impl Walk<'_> {
                 F::Count | F::CountDistinct | F::Index | F::IndexBy => quote!(None::<u64>),
                 F::Sum | F::Min | F::Max | F::Choose | F::FirstGap => self.argument(&a.args[0]),
                 F::MinBy | F::MaxBy => self.argument(&a.args[1]),
-                F::Collect => {
-                    let item = self.argument(&a.args[0]);
+                F::Collect | F::Least | F::Greatest => {
+                    let item = self.argument(&a.args[a.args.len() - 1]);
                     quote!(Some(::std::vec![(|| #item)()?]))
                 }
             },

@@ -69,6 +69,7 @@ impl Cx<'_> {
         match &stored.shape {
             Shape::Instances(_) => true,
             Shape::Event { .. } => false,
+            Shape::State { .. } if a.range.is_some() => false,
             Shape::State { .. } if a.version != Version::Now => a.version == Version::Old,
             Shape::State { .. } => match stored.access_path(relation, a.index) {
                 AccessPath::Index(p) => match p.kind {

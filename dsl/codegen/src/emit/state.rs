@@ -227,8 +227,13 @@ impl Cx<'_> {
         let deltas = self.deltas(rel);
         let has = deltas.is_some();
         let others = indexes.get(1..).unwrap_or_default();
-        let puts: Vec<_> = others.iter().map(|p| self.put_into(p, &row)).collect();
-        let takes: Vec<_> = others.iter().map(|p| self.take_from(p, &row)).collect();
+        let mut puts: Vec<_> = others.iter().map(|p| self.put_into(p, &row)).collect();
+        let mut takes: Vec<_> = others.iter().map(|p| self.take_from(p, &row)).collect();
+        for (tree, columns) in self.trees(rel) {
+            let entry = self.part(&row, columns);
+            puts.push(quote!(if let Some(__index) = self.#tree.gained() { __index.insert(#entry); }));
+            takes.push(quote!(if let Some(__index) = self.#tree.lost() { __index.remove(#entry); }));
+        }
         let traced = has && relation.deltas.iter().all(|p| self.only_traced(p));
         let (up, down) = match (has, traced) {
             (false, _) => (quote!(), quote!()),
@@ -536,6 +541,7 @@ impl Cx<'_> {
         let waits =
             |t: RelIx| matches!(self.rel(t).class, Class::Input(InputKind::Timer { rows }) if rows == rel);
         indexes.len() == 1
+            && relation.ordered.is_empty()
             && self.deltas(rel).is_none()
             && !(relation.track.new || relation.track.old || relation.durable)
             && relation.dirties.is_empty()

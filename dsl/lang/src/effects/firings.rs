@@ -333,14 +333,14 @@ impl<'p> Firing<'p> {
                     quote!(#name(#(#key),*))
                 }
                 Hole::Aggregate(aggregate) => {
-                    use AggregateFn::{Choose, Collect, Max, MaxBy, Min, MinBy, Sum};
+                    use AggregateFn::{Choose, Collect, Greatest, Least, Max, MaxBy, Min, MinBy, Sum};
                     let (leaf, last) =
                         (e.leaf.0, aggregate.args.last().map(|e| computed(self.term(e, None))));
                     match (aggregate.function, last) {
                         // If another input's value is chosen, this input causes nothing here.
                         (Choose | Min | Max | MinBy | MaxBy, Some(value)) => value,
                         // The group tells the results apart, but does not add to their range.
-                        (Sum | Collect, Some(value)) => {
+                        (Sum | Collect | Least | Greatest, Some(value)) => {
                             let value = of_group(value);
                             quote!(__let([#value, (#leaf, #number, #group).is_empty()]))
                         }

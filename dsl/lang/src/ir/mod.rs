@@ -816,6 +816,17 @@ pub enum AggregateFn {
     IndexBy,
     /// `first_gap(n)`: least natural number missing.
     FirstGap,
+    /// `least(n, x)`: the n least distinct x, ascending, as `Vec`. If n varies within a group, the smallest counts.
+    Least,
+    /// `greatest(n, x)`: the n greatest distinct x, descending.
+    Greatest,
+}
+
+impl AggregateFn {
+    /// Whether the result is a `Vec` of values of the last argument.
+    pub fn is_list(self) -> bool {
+        matches!(self, AggregateFn::Collect | AggregateFn::Least | AggregateFn::Greatest)
+    }
 }
 
 /// The kind of a property, which says when its body must hold.
@@ -856,6 +867,15 @@ impl Protocol {
     /// The relation with this id.
     pub fn relation(&self, id: RelId) -> &Relation {
         &self.relations[id.index()]
+    }
+    /// The text of a type, or of the type that it is an alias of.
+    pub fn resolved(&self, ty: &Tokens) -> String {
+        let mut text = ty.stream().to_string();
+        for _ in &self.aliases {
+            let Some(alias) = self.aliases.iter().find(|alias| alias.name == text) else { break };
+            text = alias.ty.stream().to_string();
+        }
+        text
     }
     /// The role with this id.
     pub fn role(&self, id: RoleId) -> &Role {

@@ -1,17 +1,20 @@
 //! Finds, from the plans, the rules whose work can exceed the size of the change.
 //!
 //! The cost of a tick should be proportional to the facts that it takes and derives. That holds for reading rows by
-//! key, for reading a group in which every row yields a fact, and for reading a group with at most one row per
+//! key or by range, for reading a group in which every row yields a fact, and for reading a group with at most one row per
 //! instance. Every other access is reported. This is not an error, since the table may be small or the event rare.
 
+use super::lower::aggregate;
 use super::{
     Access, AggregateSpec, Class, Col, Emit, InputKind, Op, PExpr, Pipeline, RelIx, Relation, RolePlan, Slot,
     Start, Step, Version, ViewKind,
 };
 use crate::ir::query;
 use crate::ir::{AggregateFn, Head, Place, Protocol, RoleId, RuleId};
-use crate::keys::body::{Columns, close};
 use std::collections::BTreeSet;
+
+/// The help for a `least` or `greatest` that does not stop after its page.
+const PAGE: &str = "a page stops early if it is the head's only aggregate, its values begin with columns of the table, and its group and length are bound before the atom";
 
 /// A cost note: work that grows with the size of a relation.
 #[derive(Clone, Debug)]
@@ -162,6 +165,19 @@ impl Costs<'_> {
     ) -> Option<(String, String)> {
         let relation = self.plan.relation(access.rel);
         let (name, by) = (&relation.name, &relation.indexes[access.index.index()].columns);
+        let is_page =
+            emit.now().and_then(|head| aggregate(&self.plan.relation(head).class)).is_some_and(|spec| {
+                spec.functions
+                    .iter()
+                    .any(|f| matches!(f.function, AggregateFn::Least | AggregateFn::Greatest))
+            });
+        let reads_page = before
+            .iter()
+            .any(|op| matches!(op, Op::Probe(a) if a.range.as_ref().is_some_and(|r| r.page.is_some())));
+        if let Some(range) = &access.range {
+            return (is_page && !reads_page && range.page.is_none())
+                .then(|| (format!("reads a whole range of `{name}` for one page"), PAGE.into()));
+        }
         if access.unique
             || self.is_foreign(access.rel, access.place)
             || self.few(access.rel, by.iter().copied())
@@ -200,11 +216,13 @@ impl Costs<'_> {
                 "no index looks into a pattern such as `Some(x)`: join a view of `{name}` that has the variable as a column"
             );
             (", and tests each", help)
+        } else if is_page && !kept && !reads_page {
+            (", for one page", PAGE.into())
         } else if filtered(access, after) {
-            let help = "join on what is compared, write `for x in low..high` before the atom, or test only the row of a view with `min`";
+            let help = "join on what is compared; in a rule with an event, compare a column alone with a value that is bound before the atom; or test only the row of a view with `min`";
             (", and tests each", help.to_owned())
         } else if matches!(emit, Emit::Contribute { .. }) && !kept {
-            (", to aggregate them", "a view keeps `count`, `sum`, `min` and `max` up to date row by row; read long lists in pages".into())
+            (", to aggregate them", "a view keeps `count`, `sum`, `min` and `max` up to date row by row; read long lists in pages, with `least(n, x)`".into())
         } else if !self.few(access.rel, used) {
             (
                 ", though many give the same",
@@ -225,18 +243,7 @@ impl Costs<'_> {
 
     /// Whether the number of rows that agree in some columns is bounded by the deployment.
     fn few(&self, rel: RelIx, given: impl Iterator<Item = usize>) -> bool {
-        let relation = self.plan.relation(rel);
-        let width = relation.columns.len();
-        let small = |c: &usize| {
-            let ty = relation.columns[*c].ty.as_ref().map(|ty| ty.stream().to_string());
-            ty.is_some_and(|ty| ty == "bool" || self.p.roles.iter().any(|role| role.name == ty))
-        };
-        let given: BTreeSet<usize> = given.chain((0..width).filter(small)).collect();
-        let key = relation.key.or(relation.checked_key).unwrap_or(width);
-        (0..key).all(|c| given.contains(&c))
-            || width < Columns::WIDEST
-                && close(&relation.dependencies, given.into_iter().fold(Columns::NOW, Columns::with))
-                    .has(Columns::all(width))
+        self.plan.relation(rel).has_few(self.p, given)
     }
 
     fn cause(&self, rel: RelIx) -> String {
@@ -252,7 +259,10 @@ impl Costs<'_> {
 
     fn columns(&self, access: &Access) -> String {
         let relation = self.plan.relation(access.rel);
-        let by = relation.indexes[access.index.index()].columns.iter();
+        let by = match &access.range {
+            Some(range) => relation.ordered[range.index].iter(),
+            None => relation.indexes[access.index.index()].columns.iter(),
+        };
         by.map(|c| relation.columns[*c].name.as_str()).collect::<Vec<_>>().join(", ")
     }
 

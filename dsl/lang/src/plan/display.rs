@@ -90,6 +90,9 @@ impl RolePlan {
                 write!(f, "new")?;
             }
         }
+        for columns in &r.ordered {
+            write!(f, " {columns:?}ordered")?;
+        }
         let mut flags = vec![];
         if r.durable {
             flags.push("durable".to_owned());
@@ -246,8 +249,15 @@ impl RolePlan {
                 Version::New => "new ",
                 Version::Work => "work ",
             };
-            let index = &self.relation(a.rel).indexes[a.index.index()].columns;
+            let mut index = &self.relation(a.rel).indexes[a.index.index()].columns;
             let mut flags = String::new();
+            if let Some(range) = &a.range {
+                index = &self.relation(a.rel).ordered[range.index];
+                for (word, bounds) in [("from", &range.lower), ("while", &range.upper)] {
+                    flags.extend(bounds.iter().map(|e| format!(" {word} {}", self.expr_text(p, e))));
+                }
+                flags.extend(range.page.map(|page| if page.is_descending { " last" } else { " first" }));
+            }
             if a.exclude_start {
                 flags.push_str(" but-start");
             }

@@ -58,7 +58,8 @@ pub mod types;
 
 pub use lower::lower;
 pub use pipeline::{
-    Access, Col, Emit, Hole, Op, PExpr, Pipeline, RustExpr, Slot, Source, Start, Tail, Variable, Version,
+    Access, Col, Emit, Hole, Op, PExpr, Page, Pipeline, Range, RustExpr, Slot, Source, Start, Tail, Variable,
+    Version,
 };
 pub use step::{Fixpoint, RolePlan, Standing, Step, Unit};
 pub use types::{

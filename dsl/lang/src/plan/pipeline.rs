@@ -118,8 +118,36 @@ pub struct Access {
     pub unique: bool,
     /// One match is enough, because the access binds nothing and heads are sets.
     pub once: bool,
+    /// The only rows that matter, if an ordered index can find them. [`Access::index`] is then a scan.
+    pub range: Option<Range>,
     /// The span of the atom, if it comes from a rule.
     pub place: ir::Place,
+}
+
+/// The part of an ordered index that an access reads. An engine may ignore it, because the conditions that it comes
+/// from stay in the pipeline.
+#[derive(Clone, Debug)]
+pub struct Range {
+    /// A position in [`Relation::ordered`](super::Relation::ordered). The index begins with all columns that have
+    /// [`Col::Check`].
+    pub index: usize,
+    /// Conditions that fail for the rows before the range, and hold for all later rows with the checked values. They
+    /// read only columns of the index, and cannot panic. One that has an arithmetic error counts as true.
+    pub lower: Vec<PExpr>,
+    /// Likewise, conditions that fail for the rows after the range.
+    pub upper: Vec<PExpr>,
+    /// Set if the head needs only the first or last rows of the range.
+    pub page: Option<Page>,
+}
+
+/// A range that feeds `least`, `greatest`, `min` or `max` in the order of the aggregated values. Reading can stop once
+/// enough distinct values have contributed.
+#[derive(Clone, Copy, Debug)]
+pub struct Page {
+    /// The number of the index's first columns that order the values. Reading stops only where they change.
+    pub columns: usize,
+    /// Whether the greatest values are wanted.
+    pub is_descending: bool,
 }
 
 /// Which rows of a relation an access sees.

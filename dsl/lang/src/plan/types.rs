@@ -72,6 +72,9 @@ pub struct Relation {
     pub ghost: bool,
     /// One index for each set of columns by which the relation is probed.
     pub indexes: Vec<Index>,
+    /// The ordered indexes, for [ranges](super::Range). Each is the list of columns that it sorts by. They determine
+    /// the row: they are all columns, or contain a table's key.
+    pub ordered: Vec<Vec<usize>>,
     /// The index that stores the rows, and so can test whether a row exists. It also serves all indexes that have
     /// [`Index::membership`], which therefore need no storage.
     ///
@@ -108,6 +111,21 @@ pub struct Relation {
 }
 
 impl Relation {
+    /// Whether the number of rows that agree in the columns `given` is bounded by the deployment.
+    pub(crate) fn has_few(&self, protocol: &ir::Protocol, given: impl Iterator<Item = usize>) -> bool {
+        let width = self.columns.len();
+        let small = |c: &usize| {
+            let ty = self.columns[*c].ty.as_ref().map(|ty| ty.stream().to_string());
+            ty.is_some_and(|ty| ty == "bool" || protocol.roles.iter().any(|role| role.name == ty))
+        };
+        let given: Vec<usize> = given.chain((0..width).filter(small)).collect();
+        let key = self.key.or(self.checked_key).unwrap_or(width);
+        (0..key).all(|c| given.contains(&c))
+            || width < Columns::WIDEST
+                && close(&self.dependencies, given.into_iter().fold(Columns::NOW, Columns::with))
+                    .has(Columns::all(width))
+    }
+
     /// The minimal sets of columns that determine a row. The set of all columns is omitted, unless it is empty.
     pub fn keys(&self) -> Vec<Vec<usize>> {
         let width = self.columns.len();

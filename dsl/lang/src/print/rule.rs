@@ -221,6 +221,8 @@ impl super::Printer<'_> {
             Choose => "choose",
             Index | IndexBy => "index",
             FirstGap => "first_gap",
+            Least => "least",
+            Greatest => "greatest",
         };
         let args = aggregate.args.iter().map(|e| self.expr(e));
         let mut inside = match aggregate.function {

@@ -13,6 +13,8 @@ use quote::ToTokens;
 /// The names of the aggregate functions.
 pub(super) const AGGREGATES: [&str; 8] =
     ["count", "sum", "min", "max", "collect", "choose", "index", "first_gap"];
+/// The aggregates whose names are plain functions if the protocol imports them.
+const PAGES: [&str; 2] = ["least", "greatest"];
 
 /// The error for an aggregate in a rule's body.
 pub(super) fn aggregate_in_body(name: &str, span: Span) -> Diagnostic {
@@ -146,8 +148,12 @@ impl Leaves<'_> {
             }
             return Some((Some(hole), 2));
         }
-        if !AGGREGATES.contains(&text.as_str()) || (site != Site::Head && self.names.imported.contains(&text))
-        {
+        let is_imported = self.names.imported.contains(&text);
+        let is_aggregate = match PAGES.contains(&text.as_str()) {
+            true => !is_imported,
+            false => AGGREGATES.contains(&text.as_str()) && (site == Site::Head || !is_imported),
+        };
+        if !is_aggregate {
             return None;
         }
         // A property has no head, so its aggregates appear in the body.
@@ -197,12 +203,16 @@ impl Leaves<'_> {
             ("index", 0, _) => Index,
             ("index", 1, _) => IndexBy,
             ("first_gap", 1, _) => FirstGap,
+            ("least", 2, false) => Least,
+            ("greatest", 2, false) => Greatest,
             _ => {
                 let shape = match name {
                     "count" => "`count()` or `count(x)`",
                     "min" => "`min(x)` or `min(b => v)`",
                     "max" => "`max(x)` or `max(b => v)`",
                     "index" => "`index()` or `index(x)`",
+                    "least" => "a length and a value: `least(n, x)`, or `least(n, (x, y))`",
+                    "greatest" => "a length and a value: `greatest(n, x)`, or `greatest(n, (x, y))`",
                     _ => "one argument",
                 };
                 let mut error = Diagnostic::error("aggregate", span, format!("`{name}` takes {shape}"));

@@ -20,8 +20,8 @@ pub struct Env<'a> {
     pub me: Option<Ty>,
     /// Lookups whose key has the wrong type: span, expected type, found type, relation and column.
     pub mismatches: Vec<(crate::ir::Place, Ty, Ty, RelId, usize)>,
-    /// Uses of `sum` whose argument is not an integer.
-    pub sums: Vec<(crate::ir::Place, Ty)>,
+    /// The aggregates whose first argument must be an integer, and is not.
+    pub non_integers: Vec<(crate::ir::Place, AggregateFn, Ty)>,
     /// Parsed expressions.
     pub parsed: &'a [super::leaf::Parsed],
 }
@@ -77,22 +77,21 @@ impl Env<'_> {
             Hole::Aggregate(a) => {
                 use AggregateFn::*;
                 let mut args: Vec<Ty> = a.args.iter().map(|arg| self.leaf(arg)).collect();
-                if a.function == Sum
+                if matches!(a.function, Sum | Least | Greatest)
                     && matches!(
                         args.first().map(|ty| self.types.expand(ty)),
                         Some(Ty::Known(..) | Ty::Tuple(_))
                     )
                 {
-                    self.sums.extend(
-                        args.first().filter(|ty| !self.types.is_integer(ty)).map(|ty| (a.place, ty.clone())),
-                    );
+                    let wrong = args.first().filter(|ty| !self.types.is_integer(ty));
+                    self.non_integers.extend(wrong.map(|ty| (a.place, a.function, ty.clone())));
                 }
                 match a.function {
                     Count | CountDistinct | Index | IndexBy => Ty::known("u64"),
                     Sum | Min | Max | MinBy | MaxBy | Choose | FirstGap => {
                         args.pop().unwrap_or_else(|| self.types.fresh())
                     }
-                    Collect => Ty::Known("Vec".into(), args),
+                    Collect | Least | Greatest => Ty::Known("Vec".into(), Vec::from_iter(args.pop())),
                 }
             }
             Hole::Unique => Ty::known("Id"),

@@ -87,7 +87,7 @@ fn pass(
             vars: std::mem::take(&mut vars[scope]),
             me,
             mismatches: Vec::new(),
-            sums: Vec::new(),
+            non_integers: Vec::new(),
             parsed,
         };
         let mut walk = Walk { env, protocol: p, answers, errors, seen: BTreeMap::new() };
@@ -103,9 +103,10 @@ fn pass(
             });
             walk.labelled(before, column.place.0, format!("column `{}` of `{}`", column.name, relation.name));
         }
-        for (place, found) in std::mem::take(&mut walk.env.sums) {
-            walk.agree(&Ty::known("u64"), &found, place, &|_, f| {
-                format!("`sum` adds integers, but this is {f}")
+        for (place, function, found) in std::mem::take(&mut walk.env.non_integers) {
+            walk.agree(&Ty::known("u64"), &found, place, &|_, f| match function {
+                crate::ir::AggregateFn::Sum => format!("`sum` adds integers, but this is {f}"),
+                _ => format!("the first argument is the length of the list, an integer, but this is {f}"),
             });
         }
         vars[scope] = walk.env.vars;

@@ -120,7 +120,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
             vars: vars.iter().map(|(name, (ty, _))| (name.clone(), ty.clone())).collect(),
             me,
             mismatches: Vec::new(),
-            sums: Vec::new(),
+            non_integers: Vec::new(),
             parsed: &parsed,
         };
         for arg in arguments(&rule.head) {
@@ -147,7 +147,7 @@ fn given(e: &Expr, arg: &Expr, ty: &Ty) -> Option<Ty> {
     }
     match a.function {
         Sum | Min | Max | MinBy | MaxBy | Choose | FirstGap => Some(ty.clone()),
-        Collect => Some(Ty::Known("Vec".into(), vec![ty.clone()])),
+        Collect | Least | Greatest => Some(Ty::Known("Vec".into(), vec![ty.clone()])),
         Count | CountDistinct | Index | IndexBy => None,
     }
 }

@@ -171,6 +171,70 @@ impl<T: Ord> Gathered<T> {
     }
 }
 
+/// `least(n, x)` and `greatest(n, x)`. `V` holds the values: a [`Bag`] in a view, or [`Gathered`] in an event.
+#[derive(Clone, Debug, Default)]
+pub struct Page<V> {
+    lengths: Bag<usize>,
+    values: V,
+}
+
+/// The length of a [`Page`], from an integer of any type.
+#[inline]
+pub fn length<N: TryInto<usize> + PartialOrd + Default>(n: N) -> usize {
+    if n < N::default() { 0 } else { n.try_into().unwrap_or(usize::MAX) }
+}
+
+impl<V> Page<V> {
+    fn length(&self) -> usize {
+        self.lengths.least().unwrap_or(0)
+    }
+}
+
+impl<T: Ord + Clone> Page<Bag<T>> {
+    /// Adds `x` with multiplicity `sign`.
+    pub fn add(&mut self, length: usize, x: T, sign: i64) {
+        self.lengths.add(length, sign);
+        self.values.add(x, sign);
+    }
+    /// The least distinct values, ascending.
+    pub fn least(&self) -> Vec<T> {
+        self.values.keys().take(self.length()).cloned().collect()
+    }
+    /// The greatest distinct values, descending.
+    pub fn greatest(&self) -> Vec<T> {
+        let (length, Bag { run, rest, .. }) = (self.length(), &self.values);
+        let run = run.iter().rev().filter(|(_, times)| *times != 0).map(|(x, _)| x).take(length);
+        let mut both = BinaryHeap::from_iter(run.chain(rest.keys().rev().take(length)));
+        std::iter::from_fn(|| both.pop()).take(length).cloned().collect()
+    }
+}
+
+impl<T: Ord> Page<Gathered<T>> {
+    /// Adds `x` once.
+    #[inline]
+    pub fn add(&mut self, length: usize, x: T, times: i64) {
+        self.lengths.add(length, times);
+        self.values.add(x, times);
+    }
+    /// Takes the least distinct values, ascending.
+    pub fn least(&mut self) -> Vec<T> {
+        let mut values = self.values.collect();
+        values.dedup();
+        values.truncate(self.length());
+        values
+    }
+    /// Takes the greatest distinct values, descending.
+    pub fn greatest(&mut self) -> Vec<T> {
+        // Values from an ordered index then need no sorting.
+        self.values.0.reverse();
+        let mut values = self.values.collect();
+        values.dedup();
+        values.reverse();
+        values.truncate(self.length());
+        values
+    }
+}
+
 /// A bitmap multiset of integers, for `min` and `max`. Dense numbers share a word in whatever order they arrive. A
 /// [`Bag`] would put each into its tree if they came out of order, as slots from several partitions do.
 #[derive(Clone, Debug, Default)]
@@ -485,6 +549,27 @@ mod tests {
             assert_eq!(bag.distinct(), different.len() as u64);
             assert_eq!(gaps.first(), (0..).find(|n| !twin.contains(n)));
         }
+    }
+
+    #[test]
+    fn a_page_has_the_distinct_values_at_one_end() {
+        let mut rng = Rng(3);
+        let added = Vec::from_iter((0..2_000).map(|_| rng.below(1_500)));
+        let sorted = Vec::from_iter(std::collections::BTreeSet::from_iter(added[500..].iter().copied()));
+        for n in [0, 1, 300, usize::MAX] {
+            let (mut view, mut event) = (Page::<Bag<u64>>::default(), Page::<Gathered<u64>>::default());
+            added[..500].iter().for_each(|x| view.add(0, *x, 1));
+            for (at, x) in added[500..].iter().enumerate() {
+                view.add(n.saturating_add(at % 2), *x, 1);
+                event.add(n.saturating_add(at % 2), *x, 1);
+            }
+            added[..500].iter().for_each(|x| view.add(0, *x, -1));
+            let least = Vec::from_iter(sorted.iter().copied().take(n));
+            let greatest = Vec::from_iter(sorted.iter().copied().rev().take(n));
+            assert_eq!((&view.least(), &event.clone().least()), (&least, &least));
+            assert_eq!((&view.greatest(), &event.greatest()), (&greatest, &greatest));
+        }
+        assert_eq!((length(-1i8), length(7u8), length(u128::MAX)), (0, 7, usize::MAX));
     }
 
     #[test]

@@ -8,15 +8,30 @@ use super::Multi;
 use std::hash::Hash;
 use std::ops::Deref;
 
-/// The index of a table with more rows is built at the end of the tick.
-const LARGE: usize = 4096;
 /// The unread updates, beyond two for each row, after which an index is dropped.
 const SLACK: usize = 16;
 
+/// The container of a [`LazyIndex`].
+pub trait Index: Default {
+    /// The index of a table with more rows is built at the end of the tick.
+    const LARGE: usize;
+
+    /// Removes all rows.
+    fn clear(&mut self);
+}
+
+impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> Index for Multi<P, S> {
+    const LARGE: usize = 4096;
+
+    fn clear(&mut self) {
+        Multi::clear(self);
+    }
+}
+
 /// The index. It dereferences to its rows, which must have been [built](LazyIndex::read).
-#[derive(Clone, Debug)]
-pub struct LazyIndex<P, S> {
-    rows: Multi<P, S>,
+#[derive(Clone, Debug, Default)]
+pub struct LazyIndex<I> {
+    rows: I,
     is_built: bool,
     /// The number of rows of the table.
     len: usize,
@@ -24,37 +39,31 @@ pub struct LazyIndex<P, S> {
     unread: usize,
 }
 
-impl<P, S> Default for LazyIndex<P, S> {
-    fn default() -> Self {
-        LazyIndex { rows: Multi::default(), is_built: false, len: 0, unread: 0 }
-    }
-}
-
-impl<P, S> Deref for LazyIndex<P, S> {
-    type Target = Multi<P, S>;
+impl<I> Deref for LazyIndex<I> {
+    type Target = I;
 
     #[inline(always)]
-    fn deref(&self) -> &Multi<P, S> {
+    fn deref(&self) -> &I {
         assert!(self.is_built, "an index is read before it is built");
         &self.rows
     }
 }
 
-impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> LazyIndex<P, S> {
+impl<I: Index> LazyIndex<I> {
     /// The table has gained a row. Returns the rows to update, if the index is built.
     #[inline(always)]
-    pub fn gained(&mut self) -> Option<&mut Multi<P, S>> {
+    pub fn gained(&mut self) -> Option<&mut I> {
         self.len += 1;
         self.updated()
     }
     /// The table has lost a row. Returns the rows to update, if the index is built.
     #[inline(always)]
-    pub fn lost(&mut self) -> Option<&mut Multi<P, S>> {
+    pub fn lost(&mut self) -> Option<&mut I> {
         self.len -= 1;
         self.updated()
     }
     #[inline(always)]
-    fn updated(&mut self) -> Option<&mut Multi<P, S>> {
+    fn updated(&mut self) -> Option<&mut I> {
         self.unread += 1;
         self.is_built.then_some(&mut self.rows)
     }
@@ -66,7 +75,7 @@ impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> LazyIndex<P, S> {
         !self.is_built
     }
     /// Returns the empty index, into which the caller must insert all rows of the table.
-    pub fn build(&mut self) -> &mut Multi<P, S> {
+    pub fn build(&mut self) -> &mut I {
         self.is_built = true;
         &mut self.rows
     }
@@ -77,13 +86,13 @@ impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> LazyIndex<P, S> {
     }
     #[inline(never)]
     fn review(&mut self) -> bool {
-        if !self.is_built || self.len > LARGE / 2 {
+        if !self.is_built || self.len > I::LARGE / 2 {
             self.unread = 0;
         } else if self.unread > 2 * self.len + SLACK {
             self.is_built = false;
             self.rows.clear();
         }
-        !self.is_built && self.len > LARGE
+        !self.is_built && self.len > I::LARGE
     }
 }
 
@@ -93,8 +102,8 @@ mod tests {
 
     #[test]
     fn an_index_is_kept_while_it_is_read_or_its_table_is_large() {
-        let mut index = LazyIndex::<(u64,), (u64,)>::default();
-        let churn = |index: &mut LazyIndex<_, _>| {
+        let mut index = LazyIndex::<Multi<(u64,), (u64,)>>::default();
+        let churn = |index: &mut LazyIndex<_>| {
             (0..100).for_each(|_| _ = (index.gained().is_some(), index.lost().is_some()));
         };
         assert!(index.read());
@@ -104,7 +113,7 @@ mod tests {
         churn(&mut index);
         assert!(!index.rest() && !index.is_built);
 
-        (0..=LARGE).for_each(|_| assert!(index.gained().is_none()));
+        (0..=Multi::<(u64,), (u64,)>::LARGE).for_each(|_| assert!(index.gained().is_none()));
         assert!(index.rest());
         index.build();
         (0..1000).for_each(|_| churn(&mut index));

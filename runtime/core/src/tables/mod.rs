@@ -44,6 +44,7 @@ mod row;
 pub mod shared;
 #[doc(hidden)]
 pub mod timer;
+mod tree;
 mod words;
 
 #[doc(hidden)]
@@ -75,6 +76,8 @@ pub use range::{RangeSet, Ranges};
 pub use ring::Ring;
 #[doc(hidden)]
 pub use row::{Row, Unhashed};
+#[doc(hidden)]
+pub use tree::{Paging, Tree};
 pub use words::seed_hashes;
 
 /// A few rows, without an allocation up to two.

@@ -38,7 +38,9 @@ impl Cx<'_> {
                         quote!(__core::tables::Ring<#rest>)
                     }
                     Kind::Map => quote!(__core::tables::Map<#prefix, #rest>),
-                    _ if p.is_lazy => quote!(__core::tables::LazyIndex<#prefix, #rest>),
+                    _ if p.is_lazy => {
+                        quote!(__core::tables::LazyIndex<__core::tables::Multi<#prefix, #rest>>)
+                    }
                     _ => quote!(__core::tables::Multi<#prefix, #rest>),
                 }
             }
@@ -111,6 +113,10 @@ impl Cx<'_> {
                         if p.place.is_none() {
                             out.push((p.field.clone(), ty));
                         }
+                    }
+                    for (tree, columns) in self.trees(rel) {
+                        let entry = self.columns_ty(rel, columns);
+                        out.push((tree, quote!(__core::tables::LazyIndex<__core::tables::Tree<#entry>>)));
                     }
                     match accumulator {
                         Accumulator::None | Accumulator::Direct => {}

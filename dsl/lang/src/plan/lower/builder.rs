@@ -149,6 +149,7 @@ impl<'a> Builder<'a> {
             durable: false,
             ghost: false,
             indexes: vec![],
+            ordered: vec![],
             primary: None,
             deltas: vec![],
             dirties: vec![],

@@ -135,6 +135,8 @@ fn same_op((p, a): (&Pipeline, &Op), (q, b): (&Pipeline, &Op)) -> Option<Op> {
         let alike = a.rel == b.rel
             && a.version == b.version
             && a.index == b.index
+            && a.range.is_none()
+            && b.range.is_none()
             && !a.exclude_start
             && !b.exclude_start;
         let cols = columns(&a.cols, &b.cols).filter(|_| alike)?;

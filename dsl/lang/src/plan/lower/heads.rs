@@ -465,7 +465,7 @@ fn result_type(f: &AggregateColumn) -> Option<ir::Tokens> {
         F::Count | F::CountDistinct | F::Index | F::IndexBy => Some(ir::Tokens::new(quote!(u64))),
         F::Sum | F::Min | F::Max | F::Choose | F::FirstGap => f.args[0].clone(),
         F::MinBy | F::MaxBy => f.args[1].clone(),
-        F::Collect => f.args[0].as_ref().map(|ty| {
+        F::Collect | F::Least | F::Greatest => f.args.last()?.as_ref().map(|ty| {
             let ty = ty.stream();
             ir::Tokens::new(quote!(Vec<#ty>))
         }),

@@ -8,6 +8,7 @@
 //!
 //! The protocol must have passed all checks. Lowering panics on unbound variables or an unstratified program.
 
+mod bounds;
 mod builder;
 mod fuse;
 mod heads;
@@ -15,6 +16,7 @@ mod hidden;
 pub(crate) mod inline;
 pub(crate) mod logical;
 mod order;
+mod ranges;
 mod slots;
 mod steps;
 #[doc(hidden)]

@@ -12,6 +12,7 @@ use super::super::pipeline::*;
 use super::super::types::*;
 use super::builder::Builder;
 use super::logical::{Atom, Lit, Pat, Rule};
+use super::ranges::Probe;
 use crate::expr;
 use std::collections::BTreeSet;
 
@@ -41,6 +42,7 @@ pub enum From {
 
 struct Planner<'b, 'a> {
     b: &'b mut Builder<'a>,
+    rule: &'b Rule,
     purpose: Purpose,
     start: Option<(usize, RelIx)>,
     bound: BTreeSet<Slot>,
@@ -57,7 +59,7 @@ pub fn pipeline(
     purpose: Purpose,
     first: usize,
 ) -> Pipeline {
-    let mut p = Planner { b, purpose, start: None, bound: BTreeSet::new(), ops: vec![] };
+    let mut p = Planner { b, rule, purpose, start: None, bound: BTreeSet::new(), ops: vec![] };
     let mut left: Vec<usize> = (0..body.len()).collect();
     let mut negated = false;
     let start = match from {
@@ -73,7 +75,7 @@ pub fn pipeline(
                 // The change matters only if no other row matches.
                 negated = true;
                 if !atom.cols.iter().all(Pat::determines) {
-                    let mut access = p.access(atom, at);
+                    let mut access = p.access(atom, at, &[]);
                     access.exclude_start = true;
                     p.ops.push(Op::Absent(access));
                 }
@@ -141,7 +143,7 @@ impl Planner<'_, '_> {
             let negated = |i: usize| matches!(&body[i], Lit::Atom(a) if a.negated);
             if let Some(i) = left.iter().copied().find(|i| negated(*i) && ready(self, *i)) {
                 let Lit::Atom(atom) = &body[i] else { unreachable!("an atom") };
-                let access = self.access(atom, i);
+                let access = self.access(atom, i, &[]);
                 self.ops.push(Op::Absent(access));
                 left.retain(|j| *j != i);
                 continue;
@@ -154,7 +156,7 @@ impl Planner<'_, '_> {
             });
             let Some(i) = atoms.first().copied() else { return };
             let Lit::Atom(atom) = &body[i] else { unreachable!("an atom") };
-            let access = self.access(atom, i);
+            let access = self.access(atom, i, &Vec::from_iter(left.iter().map(|j| &body[*j])));
             self.ops.push(Op::Probe(access));
             left.retain(|j| *j != i);
         }
@@ -201,10 +203,14 @@ impl Planner<'_, '_> {
             .collect()
     }
 
-    fn access(&mut self, atom: &Atom, at: usize) -> Access {
+    /// `pending` has the unscheduled literals, whose conditions may bound the access.
+    fn access(&mut self, atom: &Atom, at: usize, pending: &[&Lit]) -> Access {
+        let known = self.bound.clone();
         let cols = self.cols(&atom.cols);
-        let checked: Vec<usize> = (0..cols.len()).filter(|c| matches!(cols[*c], Col::Check(_))).collect();
-        let index = self.b.index(atom.rel, checked.clone());
+        let probe = Probe { rule: self.rule, atom, cols: &cols, known: &known };
+        let is_event_rule = matches!(self.purpose, Purpose::Once { .. });
+        let range = if is_event_rule { probe.range(self.b, pending) } else { None };
+        let index = self.b.index(atom.rel, if range.is_some() { Vec::new() } else { probe.checked() });
         let version = match &self.purpose {
             Purpose::Work(members) if members.contains(&atom.rel) => Version::Work,
             _ => atom.version,
@@ -232,7 +238,7 @@ impl Planner<'_, '_> {
             };
         let exclude_start = self.purpose == Purpose::Delta
             && self.start.is_some_and(|(start, rel)| rel == atom.rel && at > start);
-        Access { rel: atom.rel, version, index, cols, exclude_start, unique, once, place: atom.place }
+        Access { rel: atom.rel, version, index, cols, exclude_start, unique, once, range, place: atom.place }
     }
 
     /// The sort key of an atom, where smaller is earlier: its class, then the negated number of known columns.
@@ -265,15 +271,17 @@ impl Planner<'_, '_> {
 const SCAN: u8 = 4;
 
 /// Whether an arithmetic error in a literal stops the node.
-fn stops(lit: &Lit) -> bool {
-    fn expr(e: &PExpr) -> bool {
-        match e {
-            PExpr::Rust(e) => e.stops,
-            PExpr::Sound(all) => all.iter().any(|calculated| expr(&calculated.value)),
-            _ => false,
-        }
+pub(super) fn stops(lit: &Lit) -> bool {
+    matches!(lit, Lit::If(e) | Lit::Let(_, e) | Lit::For(_, e) if error_stops(e))
+}
+
+/// Whether an arithmetic error in an expression stops the node.
+pub(super) fn error_stops(e: &PExpr) -> bool {
+    match e {
+        PExpr::Rust(e) => e.stops,
+        PExpr::Sound(all) => all.iter().any(|calculated| error_stops(&calculated.value)),
+        _ => false,
     }
-    matches!(lit, Lit::If(e) | Lit::Let(_, e) | Lit::For(_, e) if expr(e))
 }
 
 /// Whether a literal is cheap and cannot fail, for any input.

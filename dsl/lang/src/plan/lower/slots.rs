@@ -140,7 +140,12 @@ impl Op {
     /// Visits all slots, to renumber them.
     pub(crate) fn each_slot_mut(&mut self, f: &mut dyn FnMut(&mut Slot)) {
         match self {
-            Op::Probe(a) | Op::Absent(a) => a.cols.iter_mut().for_each(|c| c.each_slot_mut(f)),
+            Op::Probe(a) | Op::Absent(a) => {
+                a.cols.iter_mut().for_each(|c| c.each_slot_mut(f));
+                let bounds =
+                    a.range.iter_mut().flat_map(|range| range.lower.iter_mut().chain(&mut range.upper));
+                bounds.for_each(|e| e.each_slot_mut(f));
+            }
             Op::If(e) => e.each_slot_mut(f),
             Op::Let(c, e) | Op::For(c, e) => {
                 c.each_slot_mut(f);
