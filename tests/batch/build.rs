@@ -1,6 +1,6 @@
 //! Generates Rust for a batch of programs:
 //! - the regression programs in `programs/`, and `ANABRANCH_BATCH` random programs from the seed
-//!   `ANABRANCH_BATCH_SEED`;
+//!   `ANABRANCH_BATCH_SEED`, with a third as many that read ranges;
 //! - mutants of two regression programs and of `ANABRANCH_BATCH_FAULTS` random programs, each with at most
 //!   `ANABRANCH_BATCH_PLACES` injected bugs of a kind;
 //! - `ANABRANCH_BATCH` random programs for speculative durability.
@@ -39,6 +39,9 @@ fn main() {
     }
     for seed in first..first + programs {
         all.push((format!("seed{seed}"), seed, anabranch_campaigns::random::program(seed).to_string()));
+    }
+    for seed in first..first + programs / 3 {
+        all.push((format!("ranges{seed}"), seed, anabranch_campaigns::random::ranges::program(seed)));
     }
     let mut modules = String::new();
     let mut list = String::new();

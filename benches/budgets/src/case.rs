@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::counted;
 use crate::ordered::ordered;
+use crate::pages;
 use anabranch::core::host::Counters;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Durability;
@@ -16,7 +17,7 @@ const REQUESTS: u64 = 32 << 10;
 pub struct Case<'a> {
     pub protocol: &'a str,
     pub durability: &'a str,
-    /// For `ordered`, this is the backlog of the stream.
+    /// For `ordered`, this is the backlog of the stream. For `pages`, it is the number of objects.
     pub clients: &'a str,
     pub measure: &'a str,
 }
@@ -24,6 +25,10 @@ pub struct Case<'a> {
 impl Case<'_> {
     pub fn words(&self) -> [&str; 4] {
         [self.protocol, self.durability, self.clients, self.measure]
+    }
+
+    fn requests(&self) -> u64 {
+        if self.protocol == "pages" { REQUESTS / 16 } else { REQUESTS }
     }
 
     /// The figure that the budget limits.
@@ -57,7 +62,7 @@ impl Case<'_> {
         let log = String::from_utf8_lossy(&output.stderr);
         let total = log.lines().find_map(|line| line.split_once("Collected :")?.1.trim().parse::<u64>().ok());
         let total = total.filter(|total| *total > 0 && output.status.success());
-        Ok(total.ok_or_else(|| anyhow!("{name} was not counted:\n{log}"))? / REQUESTS)
+        Ok(total.ok_or_else(|| anyhow!("{name} was not counted:\n{log}"))? / self.requests())
     }
 
     /// Serves the requests, with the measured nodes inside [`counted`].
@@ -72,6 +77,7 @@ impl Case<'_> {
     }
 
     fn warm_up(&self) -> Result<(Cluster, &'static dyn Protocol)> {
+        let listing = pages::workload(self.clients);
         let (protocol, workload) = match self.protocol {
             "two_pc" => (
                 anabranch_protocols::two_pc::two_pc::protocol(),
@@ -85,6 +91,7 @@ impl Case<'_> {
             "ordered" => {
                 (ordered::protocol(), "[[request]]\nname = \"put\"\nargs.payload = { payload = 16 }")
             }
+            "pages" => (pages::pages::protocol(), listing.as_str()),
             other => bail!("there is no protocol `{other}`"),
         };
         let durability = match self.durability {
@@ -101,6 +108,7 @@ impl Case<'_> {
     fn serve(&self, cluster: &mut Cluster) -> Result<()> {
         match self.protocol {
             "ordered" => cluster.serve_backlogs(1, self.clients.parse()?, REQUESTS),
+            "pages" => cluster.serve(16, self.requests()),
             _ => cluster.serve(self.clients.parse()?, REQUESTS),
         }
     }

@@ -11,6 +11,7 @@
 mod case;
 mod cluster;
 mod ordered;
+mod pages;
 mod wal;
 mod world;
 

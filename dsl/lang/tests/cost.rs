@@ -23,6 +23,8 @@ fn work_proportional_to_the_change_is_not_reported() {
     check("out(q) @ me <~ go(q, _), waiting(q, _), !line(q, ..);", &[]);
     check("out(q) @ by <~ go(q, _), votes(q, by), if by != me;", &[]);
     check("out(j) @ me <~ go(q, low), for pos in low..low + 9, line(q, pos, j);", &[]);
+    check("out(j) @ me <~ go(q, low), line(q, pos, j), if pos >= low;", &[]);
+    check("event page(q, least(n, (pos, j))) <= go(q, n), line(q, pos, j), if j % 2 == 0;", &[]);
     check("out(who) @ me <~ start(_), waiting(_, who);", &[]);
     check("view idle(q, who) <= waiting(q, who), !line(q, ..); out(who) @ me <~ new idle(_, who);", &[]);
     check(
@@ -41,8 +43,16 @@ fn work_that_grows_with_a_table_is_reported() {
         ],
     );
     check(
-        "out(j) @ me <~ go(q, low), line(q, pos, j), if pos >= low;",
+        "out(j) @ me <~ go(q, low), line(q, pos, j), if pos % 2 >= low;",
         &["for each `go` this reads all rows of `line` with one `q`, and tests each | go -> line[q] -> if"],
+    );
+    check(
+        "event page(q, least(n, pos % 7)) <= go(q, n), line(q, pos, _);",
+        &["for each `go` this reads all rows of `line` with one `q`, for one page | go -> line[q]"],
+    );
+    check(
+        "event page(q, least(9, pos), count()) <= go(q, low), line(q, pos, _), if pos > low;",
+        &["for each `go` this reads a whole range of `line` for one page | go -> line[q, pos] -> if"],
     );
     check(
         "timer t every 1s; out(q + who) @ me <~ t(), waiting(q, who);",

@@ -10,6 +10,7 @@ mod modules;
 mod print;
 mod programs;
 mod protocols;
+mod ranges;
 mod reference;
 mod structure;
 

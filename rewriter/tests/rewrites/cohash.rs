@@ -94,6 +94,18 @@ fn printed_and_read_again() {
 }
 
 #[test]
+fn ranges_are_partitioned_by_their_equality_columns() {
+    let requests = "request put(bucket: u64, key: String) -> () at node; \
+        request list(bucket: u64, from: String) -> (keys: Vec<String>) at node;";
+    let rules = "table objects(bucket: u64, key: String); on put(req, b, k) { objects(b, k) <=; reply put(req) <~; } \
+        event page(req => least(100, k)) <= list(req, b, from), objects(b, k), if k > from; \
+        reply list(req, page[req].unwrap_or_default()) <~ list(req, ..);";
+    let p = parse(&node(requests, rules));
+    judge(&p, rules, "node", "bucket", Holds(&["put by bucket", "list by bucket"]));
+    assert!(cohash_by(&p, role(&p, "node"), "key").is_err());
+}
+
+#[test]
 fn votes() {
     let rules = "table votes(b: u64, by: peer); votes(b, v) <= vote(b, v); view n(b => count(v)) <= votes(b, v); \
         view done(b) <= n(b, c), if c >= peer.majority(); out(b) @ v <~ new done(b), peer(v);";

@@ -8,6 +8,7 @@ mod injected_bugs;
 mod linearizable;
 mod logged;
 mod modules;
+mod pages;
 mod pictures;
 mod reach;
 mod sharded;

@@ -5,7 +5,7 @@
 //!
 //! **Invariant.** A response is counted once, when it is released. Nothing here affects what the host does.
 
-use crate::node::{Answer, Reply};
+use crate::node::Reply;
 use std::time::Duration;
 
 /// The number of buckets that have an upper bound.

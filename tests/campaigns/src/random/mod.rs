@@ -2,6 +2,7 @@
 
 pub mod claims;
 pub mod program;
+pub mod ranges;
 pub mod relay;
 mod rules;
 pub mod source;

@@ -61,6 +61,21 @@ fn first_gap() {
 }
 
 #[test]
+fn pages_have_distinct_values_and_the_smallest_length() {
+    let mut n = node(
+        M,
+        "event low(least(2, y)) <= p(_, y); event high(greatest(9, y)) <= p(_, y);
+         event own(least(x, y)) <= p(x, y); event none(greatest(x as i64 - 3, y)) <= p(x, y);",
+    );
+    n.tick("p(1, 7), p(2, 7), p(3, 5), p(3, 9)")
+        .is("low", "([5, 7])")
+        .is("high", "([9, 7, 5])")
+        .is("own", "([5])")
+        .is("none", "([])");
+    n.tick("").is("low", "");
+}
+
+#[test]
 fn groups_are_by_variables_not_by_values() {
     // Two groups derive the same row, which appears once because relations are sets.
     let mut n = node(M, "event e(x / 2, count(y)) <= p(x, y);");

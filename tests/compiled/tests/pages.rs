@@ -1,0 +1,63 @@
+//! A compiled rule reads only the rows of its page, however large the table is.
+
+use anabranch_campaigns::campaign::echo;
+use anabranch_core::node::Layout;
+use anabranch_core::value::Value;
+use anabranch_verifier::compiled::Compiled;
+use anabranch_verifier::engine::{Engine, Input};
+use std::cell::Cell;
+
+thread_local!(static VISITED: Cell<u64> = const { Cell::new(0) });
+
+fn visit(_: u64) -> bool {
+    VISITED.set(VISITED.get() + 1);
+    true
+}
+
+anabranch::protocol! {
+    protocol shelf;
+    use crate::pages::visit;
+    role node;
+    message fill(rows: u64) to node;
+    message drop_from(first: u64) to node;
+    message list(prefix: String, after: String) to node;
+    message list_back(before: u64) to node;
+    at node {
+        durable table objects(bucket: u64, key: String => number: u64);
+        objects(n % 2, format!("{}/{n}", n % 5), n) <= fill(rows), for n in 0..rows;
+        objects(b, k, _) <- drop_from(first), objects(b, k, n), if visit(n) && n >= first;
+        event forward(least(3, (k, n))) <=
+            list(prefix, after), objects(0, k, n), if visit(n), if k.starts_with(&prefix) && k > after;
+        event backward(greatest(3, n)) <= list_back(before), old objects(1, _, n), if visit(n), if n < before;
+    }
+}
+
+#[test]
+fn a_page_visits_only_its_rows() {
+    // The indexes of the larger table are always maintained, and those of the smaller are built when they are read.
+    for rows in [1_000, 70_000] {
+        let program = echo::program(shelf::protocol(), Layout::of(&[1]), 0).expect("its own text");
+        let mut node = Compiled::new(program.protocol.clone(), shelf::protocol(), &program.setup);
+        let id = |name: &str| {
+            let at = program.protocol.relations.iter().position(|relation| relation.name == name);
+            anabranch_lang::ir::RelId(at.expect("it is declared") as u32)
+        };
+        let mut send = |message: &str, row: Vec<Value>, event: &str| {
+            let mut input = Input::none(anabranch_core::node::TickArgs { now_ms: 0, seed: 0 });
+            input.arrived.entry(id(message)).or_default().insert(row);
+            let facts = node.tick(&input).expect("nothing breaks").facts;
+            let page = facts.get(&id(event)).and_then(|rows| Some(rows.first()?[0].to_string()));
+            (page.unwrap_or_default(), VISITED.take())
+        };
+        let list = |prefix: &str, after: &str| vec![Value::str(prefix), Value::str(after)];
+        send("fill", vec![Value::Int(rows)], "forward");
+        assert_eq!(send("drop_from", vec![Value::Int(100)], "forward").1, rows as u64 - 100);
+        assert_eq!(
+            send("list", list("2/", "2/22"), "forward"),
+            (r#"[("2/32", 32), ("2/42", 42), ("2/52", 52)]"#.into(), 3)
+        );
+        assert_eq!(send("list", list("2/", "2/82"), "forward"), (r#"[("2/92", 92)]"#.into(), 1));
+        assert_eq!(send("list", list("7/", ""), "forward"), (String::new(), 0));
+        assert_eq!(send("list_back", vec![Value::Int(51)], "backward"), ("[49, 47, 45]".into(), 3));
+    }
+}
