@@ -43,10 +43,10 @@ fn a_page_visits_only_its_rows() {
             anabranch_lang::ir::RelId(at.expect("it is declared") as u32)
         };
         let mut send = |message: &str, row: Vec<Value>, event: &str| {
-            let mut input = Input::none(anabranch_core::node::TickArgs { now_ms: 0, seed: 0 });
+            let mut input = Input::empty(anabranch_core::node::TickArgs { now_ms: 0, seed: 0 });
             input.arrived.entry(id(message)).or_default().insert(row);
             let facts = node.tick(&input).expect("nothing breaks").facts;
-            let page = facts.get(&id(event)).and_then(|rows| Some(rows.first()?[0].to_string()));
+            let page = facts.get(&id(event)).and_then(|rows| Some(format!("{:?}", rows.first()?[0])));
             (page.unwrap_or_default(), VISITED.take())
         };
         let list = |prefix: &str, after: &str| vec![Value::str(prefix), Value::str(after)];
