@@ -24,7 +24,7 @@ fn work_proportional_to_the_change_is_not_reported() {
     check("out(q) @ by <~ go(q, _), votes(q, by), if by != me;", &[]);
     check("out(j) @ me <~ go(q, low), for pos in low..low + 9, line(q, pos, j);", &[]);
     check("out(j) @ me <~ go(q, low), line(q, pos, j), if pos >= low;", &[]);
-    check("event page(q, least(n, (pos, j))) <= go(q, n), line(q, pos, j), if j % 2 == 0;", &[]);
+    check("event page(q, least(len, (pos, j))) <= go(q, len), line(q, pos, j), if j % 2 == 0;", &[]);
     check("out(who) @ me <~ start(_), waiting(_, who);", &[]);
     check("view idle(q, who) <= waiting(q, who), !line(q, ..); out(who) @ me <~ new idle(_, who);", &[]);
     check(
@@ -47,7 +47,7 @@ fn work_that_grows_with_a_table_is_reported() {
         &["for each `go` this reads all rows of `line` with one `q`, and tests each | go -> line[q] -> if"],
     );
     check(
-        "event page(q, least(n, pos % 7)) <= go(q, n), line(q, pos, _);",
+        "event page(q, least(len, pos % 7)) <= go(q, len), line(q, pos, _);",
         &["for each `go` this reads all rows of `line` with one `q`, for one page | go -> line[q]"],
     );
     check(
@@ -85,7 +85,7 @@ const EXPANDED: [&str; 12] = [
 ];
 
 /// Parts of the notes about generated rules, each with the reason why the work is bounded or needed.
-const JUSTIFIED: [(&str, &str); 14] = [
+const JUSTIFIED: [(&str, &str); 13] = [
     ("`members` this reads all rows of `pre_vote_quorum_voters`", "a row for each open pre-vote"),
     ("rows of `election_votes`", "once for each own ballot, to delete the votes for older ones"),
     ("rows of `configuration_", "at most a row for each member"),
@@ -94,7 +94,6 @@ const JUSTIFIED: [(&str, &str); 14] = [
     ("rows of `gossip_own`", "one row"),
     ("rows of `gossip_first_missing`", "a digest has an item for each source"),
     ("rows of `gossip_highest`", "a digest is compared for each source"),
-    ("_log_have` with one `sender, part, era`", "the gapless prefix is deleted, so it has about one batch"),
     ("_log_self_own`", "every row that is read is delivered and deleted"),
     ("_held_open` this reads all rows of", "when no tick is open, all waiting ticks leave"),
     ("rows of `sequencer_", "one row, since one step runs at a time"),

@@ -1,5 +1,6 @@
 //! Which conditions and heads make a rule read an ordered index.
 
+use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::RoleId;
 use anabranch_lang::plan::{Op, Step, lower};
 
@@ -12,12 +13,15 @@ fn range(head: &str, body: &str) -> String {
         message go(q: u64, x: u64, p: Key, o: Option<u64>, d: Duration) to n;
         at n {{
             table t(q: u64, key: Key => size: u64, age: Duration); table votes(q: u64, by: n);
+            view largest(q, max(s)) <= t(q, _, s, _);
             event e(q, {head}) <= go(q, x, p, o, d), {body};
         }}"
     );
     let outcome = anabranch_lang::parse_str(&text);
     let plan = lower(&outcome.protocol.unwrap_or_else(|| panic!("{:?}", outcome.diagnostics)), RoleId(0));
-    let Some(Step::Run(pipelines)) = plan.steps.first() else { panic!("{plan}") };
+    let Some(Step::Run(pipelines)) = plan.steps.iter().find(|step| matches!(step, Step::Run(_))) else {
+        panic!("{plan}")
+    };
     let mut found = String::new();
     for op in &pipelines[0].ops {
         let Op::Probe(access) = op else { continue };
@@ -68,6 +72,7 @@ fn other_conditions_add_no_index() {
         assert_eq!(range("k, s, a", &format!("t(q, k, s, a), if {condition}")), "", "{condition}");
     }
     assert_eq!(range("s", "t(q, p, s, _), if s > x"), "");
+    assert_eq!(range("s", "largest(q, s), if s > x"), "");
     assert_eq!(range("by", "votes(q, by), if by > me"), "");
     assert_eq!(range("s", "t(q, _, s, _), if or_stop!(9 / s > 1), if s > x"), "");
 }
@@ -97,7 +102,7 @@ fn a_page_needs_an_integer_length_and_yields_to_an_imported_function() {
             at n {{ event e(v: Vec<u64>); e({value}) <= go(x, s); }}"
         );
         let all = anabranch_lang::parse_str(&text).diagnostics;
-        String::from_iter(all.into_iter().filter(|d| d.is_error()).map(|d| d.message))
+        String::from_iter(all.into_iter().filter(|d| d.severity == Severity::Error).map(|d| d.message))
     };
     assert_eq!(errors("", "least(3, x)"), "");
     assert!(errors("", "least(s, x)").contains("the length of the list, an integer"));

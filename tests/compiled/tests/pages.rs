@@ -35,7 +35,7 @@ anabranch::protocol! {
 #[test]
 fn a_page_visits_only_its_rows() {
     // The indexes of the larger table are always maintained, and those of the smaller are built when they are read.
-    for rows in [1_000, 70_000] {
+    for rows in [1_000, 140_000] {
         let program = echo::program(shelf::protocol(), Layout::of(&[1]), 0).expect("its own text");
         let mut node = Compiled::new(program.protocol.clone(), shelf::protocol(), &program.setup);
         let id = |name: &str| {

@@ -59,28 +59,15 @@ impl Cx<'_> {
         let (mut methods, mut reviews) = (quote!(), quote!());
         for rel in self.all() {
             let Shape::State { indexes, .. } = &self.store(rel).shape else { continue };
-            let clones = |row: &[TokenStream], columns: &[usize]| {
-                tuple(
-                    columns
-                        .iter()
-                        .map(|&c| &row[c])
-                        .map(|column| quote!(::core::clone::Clone::clone(#column))),
-                )
-            };
             let hashed = indexes.iter().filter(|index| index.is_lazy).map(|index| {
-                let insert = self.scan_columns(rel, |row| {
-                    let (key, rest) = (clones(row, &index.prefix), index.rest_of(|c| row[c].clone()));
-                    quote!(__index.insert(#key, #rest);)
+                let insert = self.scan_columns(rel, |columns| {
+                    let key = index.prefix.iter().map(|&c| &columns[c]);
+                    let rest = index.rest_of(|c| columns[c].clone());
+                    quote!(__index.insert((#(::core::clone::Clone::clone(#key),)*), #rest);)
                 });
                 (index.field.clone(), insert)
             });
-            let ordered = self.trees(rel).map(|(tree, columns)| {
-                let insert = self.scan_columns(rel, |row| {
-                    let entry = clones(row, columns);
-                    quote!(__index.insert(#entry);)
-                });
-                (tree, Some(insert.expect("a probed relation has storage")))
-            });
+            let ordered = self.trees(rel).map(|(tree, order)| (tree, Some(self.fill_tree(rel, order))));
             for (field, insert) in hashed.chain(ordered) {
                 let build = builder(&field);
                 methods.extend(

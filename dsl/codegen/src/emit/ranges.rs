@@ -15,6 +15,15 @@ impl<'a> Cx<'a> {
         all.map(move |(at, columns)| (format_ident!("__tree{}_{at}", rel.0), &columns[..]))
     }
 
+    /// Generates code that inserts all rows of a relation into the ordered index `__index`.
+    pub(crate) fn fill_tree(&self, rel: RelIx, order: &[usize]) -> TokenStream {
+        let insert = |row: &[TokenStream]| {
+            let columns = order.iter().map(|&c| &row[c]);
+            quote!(__index.insert((#(::core::clone::Clone::clone(#columns),)*));)
+        };
+        self.scan_columns(rel, insert).expect("a probed relation has storage")
+    }
+
     /// The rows of a range, given a reference to each `known` column.
     pub(crate) fn range_rows(
         &self,
@@ -25,7 +34,6 @@ impl<'a> Cx<'a> {
     ) -> Candidates {
         let rel = access.rel;
         let (tree, order) = self.trees(rel).nth(range.index).expect("the plan has the index");
-        self.lazy_reads.borrow_mut().insert(tree.clone());
         let (entries, entry) = (self.fresh("entries"), self.fresh("e"));
         let is_before = self.outside(vars, access, order, known, &range.lower, quote!(is_lt));
         let is_after = self.outside(vars, access, order, known, &range.upper, quote!(is_gt));
@@ -33,7 +41,9 @@ impl<'a> Cx<'a> {
             Some(page) if page.is_descending => quote!(descending),
             _ => quote!(ascending),
         };
-        let mut prelude = quote!(let mut #entries = self.#tree.#direction(#is_before, #is_after););
+        // The index is built only if a match gets this far, so a range behind a rare condition costs writes nothing.
+        let fill = self.fill_tree(rel, order);
+        let mut prelude = quote!(let mut #entries = self.#tree.built(|__index| { #fill }).#direction(#is_before, #is_after););
         let mut next = quote!(let ::core::option::Option::Some(#entry) = #entries.next() else { break };);
         if let Some(page) = range.page {
             let leading = tuple((known.len()..page.columns).map(|at| field_ref(&entry, at)));

@@ -243,7 +243,8 @@ impl Costs<'_> {
 
     /// Whether the number of rows that agree in some columns is bounded by the deployment.
     fn few(&self, rel: RelIx, given: impl Iterator<Item = usize>) -> bool {
-        self.plan.relation(rel).has_few(self.p, given)
+        let relation = self.plan.relation(rel);
+        relation.has_few(self.p, &relation.dependencies, given)
     }
 
     fn cause(&self, rel: RelIx) -> String {

@@ -112,7 +112,12 @@ pub struct Relation {
 
 impl Relation {
     /// Whether the number of rows that agree in the columns `given` is bounded by the deployment.
-    pub(crate) fn has_few(&self, protocol: &ir::Protocol, given: impl Iterator<Item = usize>) -> bool {
+    pub(crate) fn has_few(
+        &self,
+        protocol: &ir::Protocol,
+        dependencies: &[Dependency],
+        given: impl Iterator<Item = usize>,
+    ) -> bool {
         let width = self.columns.len();
         let small = |c: &usize| {
             let ty = self.columns[*c].ty.as_ref().map(|ty| ty.stream().to_string());
@@ -122,7 +127,7 @@ impl Relation {
         let key = self.key.or(self.checked_key).unwrap_or(width);
         (0..key).all(|c| given.contains(&c))
             || width < Columns::WIDEST
-                && close(&self.dependencies, given.into_iter().fold(Columns::NOW, Columns::with))
+                && close(dependencies, given.into_iter().fold(Columns::NOW, Columns::with))
                     .has(Columns::all(width))
     }
 

@@ -5,7 +5,7 @@
 //! always keep their indexes, so no rebuild causes a long pause.
 
 use super::Multi;
-use std::hash::Hash;
+use std::cell::{Cell, OnceCell};
 use std::ops::Deref;
 
 /// The unread updates, beyond two for each row, after which an index is dropped.
@@ -15,28 +15,20 @@ const SLACK: usize = 16;
 pub trait Index: Default {
     /// The index of a table with more rows is built at the end of the tick.
     const LARGE: usize;
-
-    /// Removes all rows.
-    fn clear(&mut self);
 }
 
-impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> Index for Multi<P, S> {
+impl<P, S> Index for Multi<P, S> {
     const LARGE: usize = 4096;
-
-    fn clear(&mut self) {
-        Multi::clear(self);
-    }
 }
 
 /// The index. It dereferences to its rows, which must have been [built](LazyIndex::read).
 #[derive(Clone, Debug, Default)]
 pub struct LazyIndex<I> {
-    rows: I,
-    is_built: bool,
+    rows: OnceCell<I>,
     /// The number of rows of the table.
     len: usize,
     /// The updates since the last read.
-    unread: usize,
+    unread: Cell<usize>,
 }
 
 impl<I> Deref for LazyIndex<I> {
@@ -44,8 +36,7 @@ impl<I> Deref for LazyIndex<I> {
 
     #[inline(always)]
     fn deref(&self) -> &I {
-        assert!(self.is_built, "an index is read before it is built");
-        &self.rows
+        self.rows.get().expect("an index is built before it is read")
     }
 }
 
@@ -64,35 +55,44 @@ impl<I: Index> LazyIndex<I> {
     }
     #[inline(always)]
     fn updated(&mut self) -> Option<&mut I> {
-        self.unread += 1;
-        self.is_built.then_some(&mut self.rows)
+        *self.unread.get_mut() += 1;
+        self.rows.get_mut()
     }
     /// Announces reads, which may continue until the end of the tick. Returns whether the caller must first
     /// [build](LazyIndex::build) the index.
     #[inline(always)]
     pub fn read(&mut self) -> bool {
-        self.unread = 0;
-        !self.is_built
+        self.unread.set(0);
+        self.rows.get().is_none()
     }
     /// Returns the empty index, into which the caller must insert all rows of the table.
     pub fn build(&mut self) -> &mut I {
-        self.is_built = true;
-        &mut self.rows
+        self.rows = OnceCell::from(I::default());
+        self.rows.get_mut().expect("it was just set")
+    }
+    /// Reads the index without an announcement. If it is not built, `fill` must insert all rows of the table.
+    #[inline]
+    pub fn built(&self, fill: impl FnOnce(&mut I)) -> &I {
+        self.unread.set(0);
+        self.rows.get_or_init(|| {
+            let mut rows = I::default();
+            fill(&mut rows);
+            rows
+        })
     }
     /// Ends a tick. Returns whether the caller must [build](LazyIndex::build) the index.
     #[inline(always)]
     pub fn rest(&mut self) -> bool {
-        self.unread > SLACK && self.review()
+        self.unread.get() > SLACK && self.review()
     }
     #[inline(never)]
     fn review(&mut self) -> bool {
-        if !self.is_built || self.len > I::LARGE / 2 {
-            self.unread = 0;
-        } else if self.unread > 2 * self.len + SLACK {
-            self.is_built = false;
-            self.rows.clear();
+        if self.rows.get().is_none() || self.len > I::LARGE {
+            self.unread.set(0);
+        } else if self.unread.get() > 2 * self.len + SLACK {
+            self.rows.take();
         }
-        !self.is_built && self.len > I::LARGE
+        self.rows.get().is_none() && self.len > I::LARGE
     }
 }
 
@@ -103,20 +103,20 @@ mod tests {
     #[test]
     fn an_index_is_kept_while_it_is_read_or_its_table_is_large() {
         let mut index = LazyIndex::<Multi<(u64,), (u64,)>>::default();
-        let churn = |index: &mut LazyIndex<_>| {
+        let churn = |index: &mut LazyIndex<Multi<_, _>>| {
             (0..100).for_each(|_| _ = (index.gained().is_some(), index.lost().is_some()));
         };
         assert!(index.read());
         index.build();
         churn(&mut index);
-        assert!(!index.read() && !index.rest() && index.is_built);
+        assert!(!index.read() && !index.rest() && index.rows.get().is_some());
         churn(&mut index);
-        assert!(!index.rest() && !index.is_built);
+        assert!(!index.rest() && index.rows.get().is_none());
 
         (0..=Multi::<(u64,), (u64,)>::LARGE).for_each(|_| assert!(index.gained().is_none()));
         assert!(index.rest());
         index.build();
         (0..1000).for_each(|_| churn(&mut index));
-        assert!(!index.rest() && index.is_built);
+        assert!(!index.rest() && index.rows.get().is_some());
     }
 }

@@ -21,11 +21,7 @@ impl<E> Default for Tree<E> {
 
 impl<E> Index for Tree<E> {
     /// An update costs several times that of a hash index, so an unread tree is dropped for longer.
-    const LARGE: usize = 1 << 16;
-
-    fn clear(&mut self) {
-        self.0.clear();
-    }
+    const LARGE: usize = 1 << 17;
 }
 
 impl<E: Ord> Tree<E> {

@@ -26,6 +26,7 @@ at node {
     view visible(a, b, s) <= set(a, b, s), !by_text(a, s, b);
     view first(a, b => min(s)) <= set(a, b, s);
     view few(a => least(b + 1, s)) <= set(a, b, s);
+    event pairs(b, c) <= ask(x, y, ..), set(x, b, _), if b > y, old set(x, c, _), if c < b;
     view last(greatest(limit, (b, s))) <= visible(_, b, s);
 ";
 
@@ -33,7 +34,7 @@ const RELATIONS: [&str; 5] =
     ["set(A, b, s)", "by_text(A, s, b)", "by_number(A, b, s)", "visible(A, b, s)", "first(A, b, s)"];
 
 /// Conditions on a row's `b` and `s`. Most are bounds, and the others only resemble them.
-const CONDITIONS: [&str; 26] = [
+const CONDITIONS: [&str; 27] = [
     "if b > y",
     "if b >= y + 1",
     "if y + limit >= b",
@@ -60,6 +61,7 @@ const CONDITIONS: [&str; 26] = [
     "if b > s.len() as u64",
     "!set(y, b, _)",
     "for j in 0..b % 3",
+    "set(x, c, _), if c > b",
 ];
 
 const HEADS: [&str; 16] = [

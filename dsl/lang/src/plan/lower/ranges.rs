@@ -42,10 +42,12 @@ impl Probe<'_> {
             relation.class,
             Class::Table | Class::View { kind: ViewKind::Counted | ViewKind::Aggregate(_), .. }
         );
+        // A view's own list is not complete yet.
+        let dependencies = relation.source.map_or(&[][..], |source| b.keys.dependencies(source));
         if !is_stored
             || self.atom.negated
             || self.atom.version == Version::New
-            || relation.has_few(b.protocol, checked.iter().copied())
+            || relation.has_few(b.protocol, dependencies, checked.iter().copied())
         {
             return None;
         }
