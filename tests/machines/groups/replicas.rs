@@ -96,10 +96,15 @@ impl Cluster<'_> {
             }
             ("lost-disk", false) => {
                 let (program, file) = (self.case.program.display(), file.display());
-                for replica in machine.nodes.iter().map(|&replica| self.deployment.node_name(replica)) {
-                    must(&format!("nsenter --net=/run/netns/{net} {program} replace {file} {replica}"));
+                let names = machine.nodes.iter().map(|&replica| self.deployment.node_name(replica));
+                let replace = format!("nsenter --net=/run/netns/{net} {program} replace {file}");
+                for name in Vec::from_iter(names) {
+                    // It refuses while the rest of the group is in an election, which a busy machine can cause.
+                    self.wait("`replace` keeps refusing", |_| {
+                        sh(&format!("{replace} {name}")).inspect_err(|error| println!("{error}")).is_ok()
+                    });
                 }
-                machine.set_fault("kill", false);
+                self.machines[host].set_fault("kill", false);
             }
             _ => machine.set_fault(fault, is_on),
         }
