@@ -8,7 +8,7 @@ fn key(number: u64) -> String {
 /// A workload of pages at random positions among this many objects.
 pub fn workload(objects: &str) -> String {
     format!(
-        "[[request]]\nname = \"list\"\nargs = {{ objects = {objects}, after = {{ uniform = {objects} }} }}"
+        "[[request]]\nname = \"list\"\nargs = {{ objects = {{ constant = {objects} }}, after = {{ uniform = {objects} }} }}"
     )
 }
 
