@@ -1,7 +1,7 @@
 //! Clients of a store that write each key once, so that no later write hides a lost one.
 
 use crate::Shared;
-use anabranch::client::Client;
+use anabranch::client::{CallError, Client};
 use anabranch::core::node::Protocol;
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
@@ -46,7 +46,14 @@ async fn write(client: Client, shared: Arc<Shared>, writer: usize) -> Vec<Value>
 
 async fn check(client: Client, shared: Arc<Shared>, key: Value) {
     let client = client.with_timeout(Duration::from_secs(60));
-    let outcome = client.call("submit", &[Value::Variant(0, "Get".into(), [key.clone()].into())]).await;
+    let get = [Value::Variant(0, "Get".into(), [key.clone()].into())];
+    let mut outcome = client.call("submit", &get).await;
+    // A busy machine can cause a failover at any time, and the outcome of a read is then unknown.
+    for _ in 0..3 {
+        if matches!(outcome, Err(CallError::Unknown(_))) {
+            outcome = client.call("submit", &get).await;
+        }
+    }
     let expected = Value::Variant(0, "Value".into(), [Value::Option(Some(Box::new(key.clone())))].into());
     if outcome.as_ref().ok() != Some(&Value::tuple([expected])) {
         shared.wrong(format!("the write of {key:?} was acknowledged, but its read returns {outcome:?}"));
