@@ -30,12 +30,13 @@ fn standby() -> String {
         ("protocol multi_paxos;", "protocol standby;"),
         (
             "use crate::kv::{Command, Outcome, KvStore};",
-            "use crate::replicas::{Command, Outcome, Report, Standby, instances};",
+            "use crate::replicas::{Command, Outcome, Report, Standby, instances, prepare_snapshot};",
         ),
         // Commands are idempotent, so they need no sessions.
         ("= Sessions<KvStore>;", "= Standby;"),
         ("agreed param acceptors: u64 = u64::MAX;", "param acceptors: u64 = 0;"),
         ("agreed param replicas: u64 = u64::MAX;", "param replicas: u64 = 0;"),
+        ("kv.save(r) <= snapshot_ack(r, _, 0);", ""),
         ("    // Agreement:", &(added + "    // Agreement:")),
     ];
     edits.iter().fold(rules("src/lib.rs"), |rules, (old, new)| {

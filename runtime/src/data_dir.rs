@@ -11,12 +11,12 @@ mod routing;
 
 use crate::deploy::Deployment;
 use crate::wal::journal::SharedJournal;
-use crate::wal::{End, OpenError, Recovered, Wal, WalOptions};
+use crate::wal::{End, Identity, OpenError, Recovered, Wal, WalOptions};
 use crate::wal::{in_use, read_note, summed, write_note};
 use anabranch_core::disk::Disk;
 use anabranch_core::link::extent::{Extent, PeerIncarnation};
-use anabranch_core::node::{Node, NodePosition, Protocol};
-use anabranch_core::wal::{LogOptions, RebuildError, RecoveredHistory, is_settled};
+use anabranch_core::node::{Node, NodePosition, Protocol, SplitSnapshot};
+use anabranch_core::wal::{Compaction, LogOptions, RebuildError, RecoveredHistory, is_settled};
 pub(crate) use checks::*;
 pub use error::StoreError;
 pub use founding::{found, found_new_roles, founders, has_run};
@@ -53,17 +53,20 @@ pub(crate) fn fresh_incarnation() -> u64 {
     SystemTime::now().duration_since(begin).unwrap_or_default().as_secs() / 60
 }
 
-/// Rows count as short if the snapshot and the WAL together have fewer than this many bytes per row.
-const SHORT_ROW: u64 = 256;
+/// A snapshot of so many rows or bytes is merged from the files. Smaller states are quicker to copy.
+const MANY_ROWS: usize = 100_000;
+const MANY_BYTES: u64 = 64 << 20;
 
 pub(crate) struct Store {
     wal: Wal,
     recovered: Option<Recovered>,
+    identity: Identity,
+    /// Absent if the node speculates.
+    compaction: Option<Arc<Compaction>>,
     incarnation: u64,
     replaced: bool,
     may_lose: bool,
     rounds: u64,
-    node: String,
     /// An open handle to the data directory, for writing [`SUPERSEDED`]: by then the path may name another directory.
     node_dir: Box<dyn Disk>,
     data_dir: PathBuf,
@@ -152,7 +155,8 @@ impl Store {
             extent: if may_lose { Extent::of(&recovered.ends) } else { Extent::default() },
             rounds,
             recovered: Some(recovered),
-            node: identity.node,
+            identity,
+            compaction: None,
             node_dir,
             data_dir: deployment.data_dir.clone(),
             contested,
@@ -246,14 +250,14 @@ impl Store {
         let marked = node_dir.create(SUPERSEDED).and_then(|()| node_dir.sync_dir());
         let noted = marked.and_then(|()| node_dir.write(SUPERSEDED, 0, by.as_bytes()));
         if let Err(error) = noted.and_then(|()| node_dir.sync(SUPERSEDED)) {
-            tracing::error!(node = %self.node, "marking the data directory as out of date may have failed: {error}");
+            tracing::error!(node = %self.identity.node, "marking the data directory as out of date may have failed: {error}");
         }
         // Mark these origins as rejected. Otherwise the correct directory would look foreign, with a misleading error
         // message.
         if let (Ok(origins), Ok(begun)) = (origins(node_dir), Nodes::of(&self.data_dir)) {
             // A directory that has met no peer may have had several starts.
             let mut all = origins.into_iter().take(if self.met.is_empty() { ORIGINS } else { 1 });
-            let _ = all.try_for_each(|origin| begun.list(&self.node, REFUSED, origin));
+            let _ = all.try_for_each(|origin| begun.list(&self.identity.node, REFUSED, origin));
         }
     }
 
@@ -271,6 +275,11 @@ impl Store {
         let uncertain = || recovered.is_uncertain() || self.unsettled && recovered.has_dependencies();
         if speculates && self.renumbered && uncertain() {
             return Err(StoreError::Rebuild(RebuildError::Uncertain));
+        }
+        if !speculates {
+            let compaction =
+                Compaction::new(self.identity.clone(), &recovered, (protocol, position.role), node);
+            self.compaction = Some(Arc::new(compaction.map_err(StoreError::Rebuild)?));
         }
         let ends = recovered.ends.clone();
         let (dropped, past) = match speculates {
@@ -367,22 +376,35 @@ impl Store {
 
     /// Replaces the records up to `record` with a snapshot of the node.
     ///
-    /// Short rows are encoded immediately, which takes less time and memory than copying them. Otherwise the node is
-    /// forked, which shares long values, and the fork is encoded on another thread.
+    /// Another thread writes it. Large tables are merged from the files, unless that has just failed, as it does if
+    /// they are damaged. Otherwise the node is forked, which shares long values.
     pub fn snapshot(&mut self, node: &dyn Node, record: u64) {
         if self.contested {
             // The replicated log is kept only from the start of the oldest file, so rewrite the small files.
             self.notes.iter().for_each(|(name, text)| self.wal.note(name, text.clone()));
         }
         let round = self.rounds - (self.wal.last() - record);
-        if self.wal.replayed_bytes() < SHORT_ROW * node.durable_rows() as u64 {
-            let mut pieces = Vec::new();
-            node.snapshot(&mut |piece| pieces.push(piece.to_vec()));
-            self.wal.snapshot(record, round, Box::new(move |put| pieces.iter().for_each(|piece| put(piece))));
-        } else {
-            let fork = node.fork();
-            self.wal.snapshot(record, round, Box::new(move |put| fork.snapshot(put)));
+        let is_large = |compaction: &Arc<Compaction>| {
+            node.durable_rows() >= MANY_ROWS
+                || self.wal.last_snapshot_bytes() >= MANY_BYTES && !compaction.has_machines()
+        };
+        let has_failed = self.wal.snapshot_error().is_some_and(|error| error.op == Compaction::OPERATION);
+        if let Some(compaction) = self.compaction.clone().filter(|it| is_large(it) && !has_failed)
+            && let Some(SplitSnapshot { tables, machines }) = node.split_snapshot()
+        {
+            let disk = self.node_dir.beside();
+            let image = move |put: &mut dyn FnMut(&[u8])| {
+                machines(put);
+                compaction.write(&mut disk?, record, tables, put)
+            };
+            return self.wal.snapshot(record, round, Box::new(image));
         }
+        let fork = node.fork();
+        let image = move |put: &mut dyn FnMut(&[u8])| {
+            fork.snapshot(put);
+            Ok(())
+        };
+        self.wal.snapshot(record, round, Box::new(image));
     }
 
     pub(crate) fn writes_and_syncs(&self) -> (u64, u64) {

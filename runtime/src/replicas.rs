@@ -126,6 +126,7 @@ impl Local {
             // The nodes of a group that shares fate are restarted by each other's failovers, so they keep together.
             turn: if shares_fate { position.instance } else { index.logical().0 },
             wake: Box::new(move |part| shared(part)),
+            spool: Some(deployment.data_dir.clone()),
             bug: None,
         });
         let given = site.groups[index.logical().0 as usize];

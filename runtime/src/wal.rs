@@ -10,11 +10,14 @@ mod fs;
 pub(crate) mod in_use;
 pub(crate) mod journal;
 mod server;
+mod source;
 mod unlocked;
 
 pub use anabranch_core::wal::{Identity, LogError, OpenError, Recovered, TornTail};
 pub use fs::{FsDisk, sync_directories};
 pub(crate) use fs::{LOCK, fault};
+pub(crate) use source::FileSource;
+pub use source::spool;
 pub(crate) use unlocked::Unlocked;
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
@@ -115,7 +118,7 @@ pub enum End {
 }
 
 /// Produces a snapshot's bytes in chunks, on the snapshot thread.
-type Image = Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>;
+type Image = Box<dyn FnOnce(&mut dyn FnMut(&[u8])) -> Result<(), DiskError> + Send>;
 
 impl Wal {
     /// Opens or creates a node's WAL. The new incarnation is durable when this returns. `waker` is called from another
@@ -139,7 +142,7 @@ impl Wal {
     ) -> Result<(Recovered, Wal), OpenError> {
         let (recovered, mut log) = Log::open_from(disk, identity, options.log, options.incarnation)?;
         let (batch, durable) = (log.batch(), log.durable());
-        let restored: usize = recovered.records.iter().map(|(_, body)| body.len() + 32).sum();
+        let restored = recovered.wal_bytes();
         let mut member = None;
         if let Some((journal, owner)) = journal {
             let token = journal.lock().join(owner, durable);
@@ -167,7 +170,7 @@ impl Wal {
             durable,
             requested: durable,
             failed: None,
-            since_snapshot: restored as u64,
+            since_snapshot: restored,
             snapshot_bytes: if options.snapshot_bytes == 0 { SNAPSHOT_BYTES } else { options.snapshot_bytes },
             last_image: recovered.snapshot.as_ref().map_or(0, |image| image.length() as u64),
             no_snapshot: None,
@@ -322,17 +325,16 @@ impl Wal {
     /// Whether a snapshot is due: the WAL has grown by more than both the configured size and the last snapshot's
     /// length.
     ///
-    /// Recovery is slower from the WAL than from a snapshot, and holds both in memory. The `incoming` bytes, which a
-    /// snapshot would only write again, do not count.
+    /// Recovery is slower from the WAL than from a snapshot. The `incoming` bytes, which a snapshot would only write
+    /// again, do not count.
     pub fn wants_snapshot(&self, incoming: u64) -> bool {
         !self.snapshotting
             && self.since_snapshot.saturating_sub(incoming) > self.snapshot_bytes.max(self.last_image)
     }
 
-    /// The bytes that recovery would read: the last snapshot, and the WAL since. This bounds the next snapshot's
-    /// length.
-    pub(crate) fn replayed_bytes(&self) -> u64 {
-        self.last_image + self.since_snapshot
+    /// The length of the last snapshot.
+    pub(crate) fn last_snapshot_bytes(&self) -> u64 {
+        self.last_image
     }
 
     /// The error of the last snapshot, if it failed.

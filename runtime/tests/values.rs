@@ -445,6 +445,7 @@ fn upgraded(asked: &[&str]) -> Result<World, RebuildError> {
         push_tick(&mut record, &mut out.log);
     }
     let recovered = Recovered {
+        segments: Default::default(),
         incarnation: 2,
         replaced: false,
         snapshot: None,

@@ -32,7 +32,7 @@ impl Migration {
         identity.catalog = recovered.catalogs.remove(0).1;
         let converted = Contents {
             incarnation: recovered.incarnation - 1,
-            snapshot: recovered.snapshot.map(|snapshot| (0, snapshot.whole())),
+            snapshot: recovered.snapshot.map(|snapshot| (0, snapshot.whole().expect("readable"))),
             records: recovered.records,
         };
         assert!(converted.snapshot.is_some() && !converted.records.is_empty());
@@ -69,7 +69,10 @@ impl Migration {
     fn assert_complete(&self, disk: impl Disk) {
         let (recovered, _) = Log::open(disk, &self.identity, LogOptions::default()).unwrap();
         assert_eq!(recovered.incarnation, self.converted.incarnation + 1);
-        assert_eq!(recovered.snapshot.map(|snapshot| (0, snapshot.whole())), self.converted.snapshot);
+        assert_eq!(
+            recovered.snapshot.map(|snapshot| (0, snapshot.whole().expect("readable"))),
+            self.converted.snapshot
+        );
         assert_eq!(recovered.records, self.converted.records);
     }
 }

@@ -9,7 +9,7 @@
 
 use crate::client::{LogError, Logs, Writer, batch_bytes};
 use anabranch::core::data::StableHasher;
-use anabranch::core::disk::{Disk, DiskError, DiskErrorKind};
+use anabranch::core::disk::{Disk, DiskError, DiskErrorKind, Source};
 use anabranch::core::wal::is_new;
 use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
@@ -303,8 +303,8 @@ impl Disk for LogDisk {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         self.cache.read(name)
     }
-    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
-        self.cache.read_pieces(name)
+    fn source(&mut self, name: &str) -> Result<Arc<dyn Source>, DiskError> {
+        self.cache.source(name)
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         self.cache.create(name)?;

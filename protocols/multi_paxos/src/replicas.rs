@@ -3,18 +3,18 @@
 //! A program that uses `anabranch-cli` needs only that crate's feature `replicas`. Any other program calls [`provide`]
 //! before it starts nodes. `docs/internals/replicas.md` has the design and the safety argument.
 
-mod encoding;
 mod leader;
 mod member;
 mod part;
+mod replayed;
 mod standby;
 mod stored;
 
 use anabranch::core::node::Protocol;
-use anabranch::core::replica::{Notes, Replica, ReplicaSetup, Replication, Seed, Slots};
+use anabranch::core::replica::{Notes, Replica, ReplicaSetup, Replication, Seed, Slots, WriteSnapshot};
 use anabranch::core::wal::{RebuildError, Recovered};
 use leader::Report;
-use standby::{Command, Outcome, Standby};
+use standby::{Command, Outcome, Standby, prepare_snapshot};
 use std::sync::Arc;
 
 #[allow(missing_docs, dead_code, reason = "only the nodes of this protocol are used")]
@@ -40,7 +40,7 @@ impl Replication for MultiPaxos {
         Arc::new(member::Member::new(setup))
     }
 
-    fn seed(&self, seed: Seed) -> [Vec<Vec<u8>>; 3] {
+    fn seed(&self, seed: Seed) -> [WriteSnapshot; 3] {
         stored::seed(seed)
     }
 
@@ -52,8 +52,13 @@ impl Replication for MultiPaxos {
         stored::complete_log(log_ends, is_stopped)
     }
 
-    fn read(&self, standby: Recovered, tail: Option<&[u8]>) -> Result<(Recovered, Notes), RebuildError> {
-        stored::read(standby, tail)
+    fn read(
+        &self,
+        standby: Recovered,
+        tail: Option<&[u8]>,
+        until: Option<u64>,
+    ) -> Result<(Recovered, Notes), RebuildError> {
+        stored::read(standby, tail, until)
     }
 }
 

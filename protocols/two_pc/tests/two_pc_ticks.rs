@@ -262,6 +262,7 @@ fn a_later_version_goes_on_from_what_was_logged() {
     let catalog = Catalog::of(two_pc::protocol(), 1).encode();
     for (snapshot, records) in [(None, vec![(1, record)]), (Some(image.into()), Vec::new())] {
         let recovered = Recovered {
+            segments: Default::default(),
             incarnation: 2,
             replaced: false,
             snapshot,
@@ -292,6 +293,7 @@ fn a_later_version_goes_on_from_what_was_logged() {
     }
     // The new coordinator shares no durable table with the old one, and recovery names the dropped table.
     let recovered = Recovered {
+        segments: Default::default(),
         incarnation: 2,
         replaced: false,
         snapshot: Some(world.nodes[0].image().into()),

@@ -23,9 +23,9 @@ pub trait Disk: Send {
     fn list(&mut self) -> Result<Vec<String>, DiskError>;
     /// A file's contents.
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError>;
-    /// A file's contents in chunks, which can be freed one by one.
-    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
-        Ok(vec![self.read(name)?])
+    /// A file's contents, to be read later and in pieces. They stay readable if the file is removed.
+    fn source(&mut self, name: &str) -> Result<Arc<dyn Source>, DiskError> {
+        Ok(Arc::new(self.read(name)?))
     }
     /// Creates an empty file, or truncates an existing one.
     fn create(&mut self, name: &str) -> Result<(), DiskError>;
@@ -65,8 +65,8 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         (**self).read(name)
     }
-    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
-        (**self).read_pieces(name)
+    fn source(&mut self, name: &str) -> Result<Arc<dyn Source>, DiskError> {
+        (**self).source(name)
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         (**self).create(name)
@@ -100,6 +100,23 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
     }
     fn nonce(&mut self) -> u64 {
         (**self).nonce()
+    }
+}
+
+/// Bytes that may be too many for memory.
+pub trait Source: Send + Sync {
+    /// Their number.
+    fn length(&self) -> u64;
+    /// Reads at least one byte and at most `most`, from the offset `at`. The caller asks only for bytes that exist.
+    fn read(&self, at: u64, most: usize) -> Result<Vec<u8>, DiskError>;
+}
+
+impl Source for Vec<u8> {
+    fn length(&self) -> u64 {
+        self.len() as u64
+    }
+    fn read(&self, at: u64, most: usize) -> Result<Vec<u8>, DiskError> {
+        Ok(self[at as usize..][..most].to_vec())
     }
 }
 

@@ -294,6 +294,15 @@ pub struct Broken {
     pub message: String,
 }
 
+/// See [`Node::split_snapshot`].
+#[doc(hidden)]
+pub struct SplitSnapshot {
+    /// The tags of the durable tables.
+    pub tables: &'static [u64],
+    /// Passes the snapshots of the state machines to its argument. It holds clones of them.
+    pub machines: Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>,
+}
+
 /// One instance of a role, or one partition of an instance.
 #[doc(hidden)]
 pub trait Node: Send {
@@ -319,12 +328,17 @@ pub trait Node: Send {
 
     /// Passes the durable state to `put` in chunks. Together they form a WAL record that rebuilds the state from empty.
     fn snapshot(&self, put: &mut dyn FnMut(&[u8]));
+    /// Divides a snapshot into the tables, which can be [merged](crate::wal::Compaction) from the WAL, and the rest.
+    fn split_snapshot(&self) -> Option<SplitSnapshot> {
+        None
+    }
     /// The approximate number of durable rows that a fork must copy. It excludes ranges and state machines, whose rows
     /// are not stored individually.
     fn durable_rows(&self) -> usize {
         0
     }
-    /// The size of the snapshots that the node's durable state machines are receiving incrementally.
+    /// The size of the snapshots that the node's durable state machines are receiving incrementally. It is `u64::MAX` if
+    /// the node cannot write a snapshot meanwhile.
     fn incoming_snapshot_bytes(&self) -> u64 {
         0
     }
@@ -336,7 +350,7 @@ pub trait Node: Send {
     }
     /// Restores the state from a snapshot.
     fn restore(&mut self, snapshot: SnapshotChunks) -> Result<(), WireError> {
-        self.replay(&mut Reader::new(&snapshot.whole()))
+        self.replay(&mut Reader::new(&snapshot.whole()?))
     }
     /// For [`SnapshotChunks::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is
     /// not such a part.

@@ -111,16 +111,25 @@ pub trait Replication: Send + Sync {
     /// Creates a replica, whose parts do not run yet.
     fn replica(&self, setup: ReplicaSetup) -> Arc<dyn Replica>;
 
-    /// By role: the pieces of the snapshot with which a part of a new group starts.
-    fn seed(&self, seed: Seed) -> [Vec<Vec<u8>>; 3];
+    /// By role: writes the snapshot with which a part of a new group starts.
+    fn seed(&self, seed: Seed) -> [WriteSnapshot; 3];
     /// Encodes what a replica knows of the end of its group's log. `None` if it is recovering from a lost disk.
     fn log_end(&self, acceptor: Recovered, standby: Recovered) -> Result<Option<Vec<u8>>, RebuildError>;
     /// Given a group's log ends by member slot, returns the member to [read](Replication::read), and the tail of
     /// the log that it lacks. If the group `is_stopped`, they hold all acknowledged records. `None` without a majority.
     fn complete_log(&self, log_ends: &[(u8, &[u8])], is_stopped: bool) -> Option<(u8, Vec<u8>)>;
     /// The WAL and the notes of the node that a standby holds. This does not need the program that wrote them.
-    fn read(&self, standby: Recovered, tail: Option<&[u8]>) -> Result<(Recovered, Notes), RebuildError>;
+    /// `until` selects an earlier state: a record that a primary has seen committed.
+    fn read(
+        &self,
+        standby: Recovered,
+        tail: Option<&[u8]>,
+        until: Option<u64>,
+    ) -> Result<(Recovered, Notes), RebuildError>;
 }
+
+/// Passes the pieces of a snapshot to its argument.
+pub type WriteSnapshot = Box<dyn Fn(&mut dyn FnMut(&[u8]))>;
 
 /// The state of a group that is founded with data.
 pub struct Seed {
@@ -150,6 +159,8 @@ pub struct ReplicaSetup {
     pub turn: u32,
     /// Requests a round of the part with this role, or else of the host that runs the primary.
     pub wake: Box<dyn Fn(Option<u16>) + Send + Sync>,
+    /// A directory for encoded states. Without it, they are kept in memory, and no thread is started.
+    pub spool: Option<std::path::PathBuf>,
     /// An injected bug, for tests.
     pub bug: Option<Bug>,
 }
@@ -199,7 +210,7 @@ pub struct Promoted {
 pub trait Replica: Send + Sync {
     /// The protocol from which this replica's parts are created.
     fn parts(self: Arc<Self>) -> Arc<dyn Protocol>;
-    /// Shows the standby's state, unless it has none yet.
+    /// Shows the standby's state, unless it has none yet. The node is empty while it is being encoded or replaced.
     fn inspect(&self, look: &mut dyn FnMut(&dyn Node, &Notes));
     /// Whether the next round of the standby may encode or decode a large state.
     fn may_stall(&self) -> bool;

@@ -52,6 +52,7 @@
 //! format version is refused; [`format2`] migrates format 2.
 
 mod catalog;
+mod compaction;
 mod contents;
 mod error;
 mod format;
@@ -59,19 +60,28 @@ pub mod format2;
 pub mod journal;
 mod open;
 mod rebuild;
+mod segment;
 mod snapshot;
 mod stored;
+mod upgrade;
 mod write;
 
 pub use catalog::Catalog;
 #[doc(hidden)]
 pub use catalog::{Migrations, RowConversion};
 #[doc(hidden)]
-pub use contents::{Contents, Rows};
+pub use compaction::Compaction;
+#[doc(hidden)]
+pub use contents::{Contents, Row};
 pub use error::{LogError, OpenError};
 pub use format::{Batch, Identity};
-pub use open::{Recovered, TornTail, check_owner, claim, incarnation, is_new, is_settled, owner, read};
-pub use rebuild::{Note, RebuildError, RecoveredHistory, Upgrade, push_note, push_tick};
+pub use open::{
+    Recovered, TornTail, check_owner, claim, incarnation, is_new, is_settled, owner, read, read_until,
+};
+pub use rebuild::{Note, RebuildError, RecoveredHistory, push_note, push_tick, replay_records};
+#[doc(hidden)]
+pub use segment::StoredSegment;
 pub use snapshot::Snapshot;
 pub use stored::SnapshotChunks;
+pub use upgrade::{Loader, Upgrade};
 pub use write::{Log, LogOptions};

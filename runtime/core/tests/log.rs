@@ -37,7 +37,7 @@ fn image(state: &[(u64, Vec<u8>)]) -> Vec<u8> {
 
 fn state(recovered: &Recovered) -> State {
     let mut state = Vec::new();
-    let image = recovered.snapshot.clone().map_or(Vec::new(), |stored| stored.whole());
+    let image = recovered.snapshot.clone().map_or(Vec::new(), |stored| stored.whole().expect("readable"));
     let mut rest = &image[..];
     while let Some((head, tail)) = rest.split_first_chunk::<16>() {
         let tick = u64::from_le_bytes(head[..8].try_into().unwrap());

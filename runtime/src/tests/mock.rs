@@ -268,7 +268,7 @@ impl<B: Behaviour> Node for MockNode<B> {
         self.behaviour.durable_rows()
     }
     fn restore(&mut self, snapshot: anabranch_core::wal::SnapshotChunks) -> Result<(), WireError> {
-        self.behaviour.restore(&snapshot.whole());
+        self.behaviour.restore(&snapshot.whole().expect("readable"));
         Ok(())
     }
     fn replay(&mut self, record: &mut Reader<'_>) -> Result<(), WireError> {

@@ -1,7 +1,7 @@
 //! Implements [`Disk`] on a directory of the file system.
 
-use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
-use anabranch_core::machine::PIECE;
+use super::FileSource;
+use anabranch_core::disk::{Disk, DiskError, DiskErrorKind, Source};
 use anabranch_core::wal::journal::Entries;
 use nix::dir::{Dir, Type};
 use nix::fcntl::{OFlag, openat, renameat};
@@ -87,17 +87,6 @@ impl DataDir {
         let mut bytes = Vec::new();
         self.open(name, OFlag::O_RDONLY)?.read_to_end(&mut bytes)?;
         Ok(bytes)
-    }
-
-    fn read_pieces(&self, name: &str) -> io::Result<Vec<Vec<u8>>> {
-        let (file, mut pieces) = (self.open(name, OFlag::O_RDONLY)?, Vec::new());
-        loop {
-            let mut piece = Vec::with_capacity(PIECE);
-            if (&file).take(PIECE as u64).read_to_end(&mut piece)? == 0 {
-                return Ok(pieces);
-            }
-            pieces.push(piece);
-        }
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -206,8 +195,9 @@ impl Disk for FsDisk {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         self.data_dir.read(name).map_err(|error| fault("read", name, &error))
     }
-    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
-        self.data_dir.read_pieces(name).map_err(|error| fault("read", name, &error))
+    fn source(&mut self, name: &str) -> Result<Arc<dyn Source>, DiskError> {
+        let source = self.data_dir.open(name, OFlag::O_RDONLY).and_then(|file| FileSource::new(file, name));
+        Ok(Arc::new(source.map_err(|error| fault("read", name, &error))?))
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         // An existing file is replaced, not emptied: its old contents must not return under a new length.

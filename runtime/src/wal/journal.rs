@@ -108,7 +108,7 @@ impl SharedJournal {
         lagging.iter().filter(|token| !woken.contains(token)).for_each(|token| wake(owners[token]));
         *woken = lagging;
         if woken.is_empty() {
-            wal.snapshot(*record, 0, Box::new(|_| {}));
+            wal.snapshot(*record, 0, Box::new(|_| Ok(())));
             *checkpoint = None;
         }
     }

@@ -224,7 +224,7 @@ fn write_beside(
     let write = move || {
         let done = match event_file.map_or(Ok(()), |file| sync_linked(&file)) {
             Ok(()) => {
-                let written = snapshot.write(&mut disk, image);
+                let written = snapshot.try_write(&mut disk, image);
                 Job::Written(snapshot, written)
             }
             Err(error) => Job::EventsUnsynced(fs::fault("sync its file in", "events_dir", &error)),

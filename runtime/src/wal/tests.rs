@@ -33,7 +33,7 @@ fn records_are_recovered() {
     for incarnation in 1..=3u64 {
         let (recovered, mut wal) = dir.open().expect("opens");
         assert_eq!(recovered.incarnation, incarnation);
-        let image = recovered.snapshot.map_or(Vec::new(), |stored| stored.whole());
+        let image = recovered.snapshot.map_or(Vec::new(), |stored| stored.whole().expect("readable"));
         let mut found = Vec::from_iter(image.as_chunks::<8>().0.iter().map(|n| u64::from_le_bytes(*n)));
         found.extend(recovered.records.iter().map(|(tick, _)| *tick));
         assert_eq!(found, expected);
@@ -47,7 +47,7 @@ fn records_are_recovered() {
             assert!(wal.poll().expect("polls") <= wal.last());
             if wal.wants_snapshot(0) {
                 let image: Vec<u8> = expected.iter().flat_map(|n| n.to_le_bytes()).collect();
-                wal.snapshot(wal.last(), tick, Box::new(move |put| put(&image)));
+                wal.snapshot(wal.last(), tick, fixed(image));
             }
         }
         wal.flush().expect("flushes");
@@ -85,6 +85,7 @@ fn groups_do_not_wait_for_a_snapshot() {
         // Simulates a large state, whose snapshot takes long.
         wait.recv().expect("the test goes on");
         put(b"before");
+        Ok(())
     };
     wal.snapshot(1, 1, Box::new(image));
     for tick in 2..50 {
@@ -95,7 +96,10 @@ fn groups_do_not_wait_for_a_snapshot() {
     go.send(()).expect("the snapshot waits");
     wal.close().expect("closes");
     let (recovered, _) = open(Box::new(disk)).expect("opens");
-    assert_eq!((recovered.snapshot.unwrap().whole(), recovered.records.len()), (b"before".to_vec(), 48));
+    assert_eq!(
+        (recovered.snapshot.unwrap().whole().expect("readable"), recovered.records.len()),
+        (b"before".to_vec(), 48)
+    );
 }
 
 #[test]
@@ -206,7 +210,7 @@ fn records_stay_unless_their_events_are_on_the_disk() {
     let mut snapshot = |tick: u64| {
         wal.append(tick, &mut vec![1]);
         wal.flush().expect("flushes");
-        wal.snapshot(wal.last(), tick, Box::new(|put| put(b"image")));
+        wal.snapshot(wal.last(), tick, fixed(b"image".into()));
         while wal.snapshotting && wal.failed.is_none() {
             let news = wal.news.recv().expect("the thread runs");
             wal.hear(news);
@@ -219,4 +223,11 @@ fn records_stay_unless_their_events_are_on_the_disk() {
     drop(wal);
     let (recovered, _) = dir.open().expect("opens");
     assert!(recovered.snapshot.is_some() && recovered.records.iter().map(|(tick, _)| *tick).eq([2]));
+}
+
+fn fixed(image: Vec<u8>) -> Image {
+    Box::new(move |put| {
+        put(&image);
+        Ok(())
+    })
 }

@@ -1,7 +1,7 @@
 //! Reads a data directory without its lock.
 
-use super::fault;
-use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
+use super::{FileSource, fault};
+use anabranch_core::disk::{Disk, DiskError, DiskErrorKind, Source};
 use anabranch_core::wal::journal::Entries;
 use anabranch_core::wal::{self, Identity, OpenError, Recovered};
 use std::path::PathBuf;
@@ -34,6 +34,10 @@ impl Disk for Unlocked {
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         fs::read(self.0.join(name)).map_err(|error| fault("read", name, &error))
+    }
+    fn source(&mut self, name: &str) -> Result<Arc<dyn Source>, DiskError> {
+        let source = fs::File::open(self.0.join(name)).and_then(|file| FileSource::new(file, name));
+        Ok(Arc::new(source.map_err(|error| fault("read", name, &error))?))
     }
     fn create(&mut self, _: &str) -> Result<(), DiskError> {
         self.refuse("create a file in")

@@ -135,9 +135,10 @@ impl Environment for Shell {
         self.records.bytes().len() + groups.map(|group| group.records.bytes().len()).sum::<usize>()
     }
     /// Thresholds are small, so that crashes also happen during a snapshot, which is rare on real disks.
-    fn wants_snapshot(&self, _coming: u64) -> bool {
+    fn wants_snapshot(&self, incoming: u64) -> bool {
         let image = |group: &Group| group.image.is_some();
-        self.log.since_snapshot() > self.snapshot_bytes
+        incoming < u64::MAX
+            && self.log.since_snapshot() > self.snapshot_bytes
             && !self.waiting.iter().chain(&self.flushing).any(image)
     }
     fn snapshot(&mut self, node: &dyn Node, record: u64) {

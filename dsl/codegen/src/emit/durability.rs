@@ -192,7 +192,7 @@ impl Cx<'_> {
     pub fn durability(&self) -> TokenStream {
         let mut save = quote!();
         let mut entries = quote!();
-        let mut counts = Vec::new();
+        let (mut counts, mut tables) = (Vec::new(), Vec::new());
         for rel in self.durable() {
             let relation = self.rel(rel);
             let columns = relation.columns.len();
@@ -202,6 +202,7 @@ impl Cx<'_> {
             let save_row = |columns: &[TokenStream]| quote!(__core::tables::erased::save_row(#tag, &[#(#columns),*], __out, __put););
             let rows = self.scan_columns(rel, save_row).expect("tables have storage");
             save.extend(rows);
+            tables.push(tag);
             let whole = indexes[0].whole();
             match (&indexes[0].place, indexes[0].kind) {
                 (_, Kind::One | Kind::Ranges) => {}
@@ -225,26 +226,17 @@ impl Cx<'_> {
         }
         let (mut runs, mut incoming) = (quote!(), quote!());
         let (mut images, mut loads) = (Vec::new(), Vec::new());
+        let (mut clones, mut save_clones) = (quote!(), quote!());
         for (id, machine) in self.durable_machines() {
             let runner = format_ident!("__machine{}", id.0);
             let place = name_of(machine.implementation.stream());
             let command = self.protocol.relation(machine.feed).columns[1].ty.stream().clone();
             let (feed, jump) = (u64::from(machine.feed.0), u64::from(machine.load.0));
             let part: Vec<u64> = machine.part.iter().map(|part| part.0.into()).collect();
-            save.extend(blamed(
-                quote! {
-                    __core::code::log(__out, #jump, __core::code::PUT);
-                    self.#runner.snapshot(__out, __put);
-                    #(self.#runner.snapshot_parts(#part, __out, __put);)*
-                    for (__slot, __command) in self.#runner.early() {
-                        __core::code::log(__out, #feed, __core::code::PUT);
-                        __core::data::Data::encode(&__slot, __out);
-                        __core::data::Data::encode(__command, __out);
-                        __core::code::pass_on(__out, __put);
-                    }
-                },
-                place,
-            ));
+            let arguments = quote!(#jump, &[#(#part),*], #feed, __out, __put);
+            save.extend(blamed(quote!(self.#runner.snapshot(#arguments);), place));
+            clones.extend(blamed(quote!(let #runner = ::core::clone::Clone::clone(&self.#runner);), place));
+            save_clones.extend(blamed(quote!(#runner.snapshot(#arguments);), place));
             entries.extend(blamed(
                 quote! {
                     (#feed, _) => {
@@ -284,7 +276,21 @@ impl Cx<'_> {
                 }
             });
         }
+        let split = (!tables.is_empty()).then(|| {
+            quote! {
+                fn split_snapshot(&self) -> ::core::option::Option<__core::node::SplitSnapshot> {
+                    #clones
+                    let __machines = move |__put: &mut dyn ::core::ops::FnMut(&[u8])| {
+                        let __out = &mut ::std::vec::Vec::<u8>::new();
+                        #save_clones
+                        __put(__out);
+                    };
+                    Some(__core::node::SplitSnapshot { tables: &[#(#tables),*], machines: ::std::boxed::Box::new(__machines) })
+                }
+            }
+        });
         quote! {
+            #split
             fn snapshot(&self, __put: &mut dyn ::core::ops::FnMut(&[u8])) {
                 let __out = &mut ::std::vec::Vec::<u8>::new();
                 #save

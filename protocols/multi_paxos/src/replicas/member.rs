@@ -5,9 +5,10 @@
 
 use super::leader::Leader;
 use super::part::Parts;
-use super::standby::{Command, State, catalog_hash, lock};
+use super::standby::{Command, State, catalog_hash, lock, unreadable};
 use anabranch::Bytes;
 use anabranch::core::link::extent::Extent;
+use anabranch::core::machine::PIECE;
 use anabranch::core::node::{Node, Protocol};
 use anabranch::core::replica::{
     Bug, Duty, Notes, PROPOSER, Promoted, Replica, ReplicaSetup, ReplicaStatus, STANDBY, Slots,
@@ -143,15 +144,26 @@ impl Member {
         self.wake_primary();
     }
 
-    fn state(&self) -> Option<Arc<Mutex<State>>> {
+    pub fn state(&self) -> Option<Arc<Mutex<State>>> {
         self.shared().state.upgrade()
+    }
+
+    fn take_spare(&self, state: &mut State) -> Box<dyn Node> {
+        state.spare.take().unwrap_or_else(|| state.node.fork(self).unwrap_or_else(unreadable))
+    }
+
+    /// Replays a little of the standby's backlog. Returns whether more can be replayed.
+    pub fn catch_up(&self) -> bool {
+        let Some(state) = self.state() else { return false };
+        let state = &mut *lock(&state);
+        state.node.catch_up(self, PIECE, &mut state.events).unwrap_or_else(unreadable)
     }
 
     /// Makes or drops the spare node. That takes long, so it runs in a round of the standby.
     pub fn update_spare(&self) {
         let Some(state) = self.state() else { return };
         let (mut state, is_wanted) = (lock(&state), self.shared().leader.wants_spare());
-        state.spare = is_wanted.then(|| state.spare.take().unwrap_or_else(|| state.node.fork()));
+        state.spare = is_wanted.then(|| self.take_spare(&mut state));
         let mut shared = self.shared();
         shared.has_spare = is_wanted;
         shared.leader.report_at = 0;
@@ -195,8 +207,9 @@ impl Replica for Member {
 
     fn inspect(&self, look: &mut dyn FnMut(&dyn Node, &Notes)) {
         if let Some(state) = self.state() {
-            let state = lock(&state);
-            look(&*state.node, &state.notes);
+            let (state, empty) = (&mut *lock(&state), self.empty_node());
+            let node = state.node.is_at_hand().then(|| state.node.node(self).unwrap_or_else(unreadable));
+            look(node.flatten().map_or(&*empty, |node| &*node), &state.notes);
         }
     }
 
@@ -239,8 +252,11 @@ impl Replica for Member {
         let mut state = lock(&state);
         let token = self.shared().leader.token;
         state.primary.as_ref().filter(|primary| Some(primary.token) == token)?;
-        let mut node = state.spare.take().unwrap_or_else(|| state.node.fork());
-        for (_, entries) in &state.events {
+        let mut node = self.take_spare(&mut state);
+        let has_events = !self.setup.protocol.events.is_empty();
+        let later =
+            has_events.then(|| state.node.replay_into(&mut *self.empty_node()).unwrap_or_else(unreadable));
+        for entries in state.events.iter().map(|(_, entries)| entries).chain(&later.flatten()) {
             node.replay(&mut Reader::new(entries)).expect("a node reads its own events");
         }
         let (mut shared, record) = (self.shared(), state.record);

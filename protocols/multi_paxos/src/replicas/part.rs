@@ -47,6 +47,7 @@ impl Protocol for Parts {
             is_recovering: true,
             report_at: 0,
             is_observed: true,
+            is_behind: false,
         })
     }
     fn leaves(&self) -> &dyn Leaves {
@@ -64,6 +65,8 @@ struct Part {
     /// At the proposer: when the next report is due, and whether the tables were read since the last.
     report_at: u64,
     is_observed: bool,
+    /// At the standby: it can replay more of its backlog.
+    is_behind: bool,
 }
 
 impl Drop for Part {
@@ -176,6 +179,7 @@ impl Node for Part {
             if self.member.is_spare_due.swap(false, Ordering::Relaxed) {
                 self.member.update_spare();
             }
+            self.is_behind = self.member.catch_up();
             let is_transferring = self.has_rows("sent_upto") || self.node.incoming_snapshot_bytes() > 0;
             self.member.is_transferring.store(is_transferring, Ordering::Relaxed);
         } else if self.role == PROPOSER && !self.node.deferred() {
@@ -185,6 +189,7 @@ impl Node for Part {
     }
     fn has_input(&self) -> bool {
         self.node.has_input()
+            || self.is_behind
             || self.role == PROPOSER && self.member.is_due.load(Ordering::Acquire)
             || self.role == STANDBY && self.member.is_spare_due.load(Ordering::Relaxed)
     }
@@ -231,7 +236,7 @@ impl Node for Part {
         self.node.durable_rows()
     }
     fn incoming_snapshot_bytes(&self) -> u64 {
-        self.node.incoming_snapshot_bytes()
+        if self.node.incoming_snapshot_bytes() > 0 { u64::MAX } else { 0 }
     }
     fn begin(&mut self) {
         self.node.begin();

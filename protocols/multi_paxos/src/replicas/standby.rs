@@ -3,19 +3,19 @@
 //! **Invariant.** It accepts records only from the primary of the current epoch, and only in sequence. So a takeover
 //! fences all earlier primaries, and any command may be submitted again.
 
-use super::encoding::Encoding;
 use super::member::Member;
+use super::replayed::{Numbered, Replayed};
 use anabranch::core::code::{PUT, log};
 use anabranch::core::data::StableHasher;
-use anabranch::core::machine::{Machine, PIECE, Pieces, whole};
+use anabranch::core::machine::{Machine, Pieces, whole};
 use anabranch::core::node::{Broken, Node};
 use anabranch::core::replica::{Bug, Notes};
-use anabranch::core::wal::{RebuildError, Upgrade};
+use anabranch::core::wal::{Loader, RebuildError, SnapshotChunks, Upgrade, replay_records};
 use anabranch::core::wire::{Reader, WireError};
 use anabranch::{Bytes, Data, Req};
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
 
 /// What a group agrees on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
@@ -63,7 +63,7 @@ pub fn catalog_hash(catalog: &[u8]) -> u64 {
 /// The start of a snapshot. The node's own snapshot follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Header {
-    /// The encoded catalog of the node's snapshot, and of `events`.
+    /// The encoded catalog of the node's snapshot, of `events` and of `backlog`.
     pub catalog: Bytes,
     /// The current epoch, which is its primary's incarnation. Before the first takeover there is no primary.
     pub epoch: u64,
@@ -75,10 +75,12 @@ pub struct Header {
     pub notes: Vec<(String, String)>,
     /// The durable events that may not have been delivered, as WAL entries, by the last record of their command.
     pub events: Vec<(u64, Bytes)>,
+    /// The records that the node's snapshot lacks, numbered in the same way.
+    pub backlog: Vec<(u64, Bytes)>,
 }
 
 pub struct State {
-    pub node: Box<dyn Node>,
+    pub node: Replayed,
     /// A copy of `node` that also replays the records. It lets a handover end without a fork.
     pub spare: Option<Box<dyn Node>>,
     pub epoch: u64,
@@ -86,9 +88,11 @@ pub struct State {
     pub origin: u64,
     pub record: u64,
     pub notes: Notes,
-    pub events: VecDeque<(u64, Bytes)>,
+    pub events: Numbered,
     /// From the primary's catalog to this program's.
     upgrade: Arc<Upgrade>,
+    /// Encodes the node for a lagging replica. The result keeps the node frozen, so that the backlog completes it.
+    encoder: Option<JoinHandle<(Replayed, SnapshotChunks)>>,
 }
 
 pub struct Standby {
@@ -97,6 +101,8 @@ pub struct Standby {
     state: Arc<Mutex<State>>,
     /// A copy serves only to write a snapshot, and executes no commands.
     is_copy: bool,
+    /// Present while the node's snapshot arrives.
+    loader: Option<Loader>,
 }
 
 thread_local! {
@@ -110,6 +116,21 @@ pub fn within<T>(member: &Arc<Member>, work: impl FnOnce() -> T) -> T {
     let result = work();
     MEMBER.set(outer);
     result
+}
+
+/// Starts to encode the node for a lagging replica. Returns whether its snapshot can be taken without a pause.
+pub fn prepare_snapshot() -> bool {
+    let member = MEMBER.with_borrow(Clone::clone).filter(|member| member.setup.spool.is_some());
+    let Some((state, member)) = member.and_then(|member| Some((member.state()?, member))) else {
+        return true;
+    };
+    let mut state = lock(&state);
+    if state.encoder.is_none() {
+        let node = state.node.clone();
+        let encode = move || (node.clone(), node.encode(&member));
+        state.encoder = std::thread::Builder::new().name("snapshot".into()).spawn(encode).ok();
+    }
+    state.encoder.as_ref().is_none_or(JoinHandle::is_finished)
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -128,7 +149,8 @@ pub fn take_events(node: &mut dyn Node) -> Result<Option<Bytes>, WireError> {
 }
 
 /// Stops the standby. Any other action would make it differ from the others.
-fn unreadable<T>(error: RebuildError) -> T {
+pub fn unreadable<T>(error: impl Into<RebuildError>) -> T {
+    let error = error.into();
     let message = format!(
         "its group has data that this program cannot hold: {error}\n  \
          help: run the version of the program that the group's primary runs, or a later one"
@@ -154,31 +176,40 @@ impl Standby {
                 (state.epoch, state.primary) = (*epoch, Some(Primary::clone(primary)));
             }
             Command::Records { last, delivered, notes, bytes, .. } => {
-                state.upgrade.replay(bytes, &mut *state.node)?;
+                let records = state.upgrade.records(bytes)?;
                 if let Some(spare) = &mut state.spare {
-                    state.upgrade.replay(bytes, &mut **spare)?;
+                    replay_records(&records, &mut **spare)?;
                     spare.take_replayed_events();
                 }
                 state.record = *last;
                 state.notes.extend(notes.iter().cloned());
                 while state.events.pop_front_if(|(record, _)| *record <= *delivered).is_some() {}
-                state.events.extend(take_events(&mut *state.node)?.map(|entries| (*last, entries)));
+                state.node.backlog.push_back((*last, records));
+                state.node.catch_up(&self.member, 2 * bytes.len() + 1, &mut state.events)?;
             }
         }
         Ok(())
     }
 
-    fn restore(&self, state: &mut State, header: Header, snapshot: &[u8]) -> Result<(), RebuildError> {
-        let upgrade = self.upgrade(&header.catalog)?;
-        state.node.restore(upgrade.entries(snapshot)?.chunks(PIECE).map(<[u8]>::to_vec).collect())?;
+    /// Begins to load a snapshot.
+    fn begin(&mut self, header: Header) -> Result<(), RebuildError> {
+        // The node that this one will replace is hardly needed any more, and both might not fit into memory.
+        if let Some(old) = self.member.state().filter(|old| !Arc::ptr_eq(old, &self.state)) {
+            lock(&old).node.release(&self.member);
+        }
+        let (upgrade, state) = (self.upgrade(&header.catalog)?, &mut *lock(&self.state));
         for (record, entries) in &header.events {
             state.events.push_back((*record, upgrade.entries(entries)?.into_owned().into()));
+        }
+        for (record, records) in &header.backlog {
+            state.node.backlog.push_back((*record, upgrade.records(records)?));
         }
         if let Some(primary) = &header.primary {
             state.upgrade = Arc::new(self.upgrade(&primary.catalog)?);
         }
         (state.epoch, state.primary, state.origin) = (header.epoch, header.primary, header.origin);
         (state.record, state.notes) = (header.record, header.notes.into_iter().collect());
+        self.loader = Some(Loader::new(Arc::new(upgrade)));
         Ok(())
     }
 }
@@ -186,20 +217,10 @@ impl Standby {
 impl Default for Standby {
     fn default() -> Standby {
         let member = MEMBER.with_borrow(Clone::clone).expect("only a replica's part creates a standby");
-        let (notes, events, upgrade) = Default::default();
-        let node = member.empty_node();
-        let state = State {
-            node,
-            spare: None,
-            epoch: 0,
-            primary: None,
-            origin: 0,
-            record: 0,
-            notes,
-            events,
-            upgrade,
-        };
-        let standby = Standby { member, state: Arc::new(Mutex::new(state)), is_copy: false };
+        let (spare, primary, notes, events, upgrade, encoder) = Default::default();
+        let (node, epoch, origin, record) = (Replayed::new(member.empty_node()), 0, 0, 0);
+        let state = State { node, spare, epoch, primary, origin, record, notes, events, upgrade, encoder };
+        let standby = Standby { member, state: Arc::new(Mutex::new(state)), is_copy: false, loader: None };
         standby.member.adopt(&standby.state, false);
         standby
     }
@@ -209,9 +230,14 @@ impl Clone for Standby {
     fn clone(&self) -> Standby {
         let state = lock(&self.state);
         let (primary, notes, events) = (state.primary.clone(), state.notes.clone(), state.events.clone());
-        let (node, upgrade) = (state.node.fork(), state.upgrade.clone());
-        let state = State { node, spare: None, primary, notes, events, upgrade, ..*state };
-        Standby { member: self.member.clone(), state: Arc::new(Mutex::new(state)), is_copy: true }
+        let (node, upgrade) = (state.node.clone(), state.upgrade.clone());
+        let state = State { node, spare: None, primary, notes, events, upgrade, encoder: None, ..*state };
+        Standby {
+            member: self.member.clone(),
+            state: Arc::new(Mutex::new(state)),
+            is_copy: true,
+            loader: None,
+        }
     }
 }
 
@@ -231,7 +257,7 @@ impl Machine for Standby {
     }
 
     fn pieces(&self) -> (usize, impl Pieces + use<>) {
-        let (state, mut head) = (lock(&self.state), Vec::new());
+        let (mut state, mut head) = (lock(&self.state), Vec::new());
         let header = Header {
             catalog: self.member.catalog.clone(),
             epoch: state.epoch,
@@ -240,19 +266,43 @@ impl Machine for Standby {
             record: state.record,
             notes: state.notes.clone().into_iter().collect(),
             events: state.events.clone().into(),
+            backlog: state.node.backlog.clone().into(),
         };
         header.encode(&mut head);
-        drop(state);
-        let (length, node) =
-            Encoding::new(if self.is_copy { self.state.clone() } else { self.clone().state });
-        (head.len() + length, [Bytes::from(head)].into_iter().chain(node))
+        let mut all = SnapshotChunks::from(head);
+        all.append(match state.encoder.take().and_then(|encoder| encoder.join().ok()) {
+            Some((_frozen, chunks)) => chunks,
+            None if self.is_copy => state.node.release(&self.member),
+            None => state.node.encode(&self.member),
+        });
+        (all.length(), std::iter::from_fn(move || all.next_piece().unwrap_or_else(unreadable)))
     }
 
     fn load(image: &[u8]) -> Option<Standby> {
-        let (standby, mut input) = (Standby::default(), Reader::new(image));
-        let header = Header::decode(&mut input).ok()?;
-        standby.restore(&mut lock(&standby.state), header, input.rest()).unwrap_or_else(unreadable);
-        standby.member.adopt(&standby.state, true);
-        Some(standby)
+        Standby::default().load_rest(0, image)
+    }
+
+    /// `save` cannot reproduce the consumed bytes, so a standby writes no snapshot while it receives one.
+    fn load_some(&mut self, at: usize, bytes: &[u8]) -> usize {
+        let mut input = Reader::new(bytes);
+        if at == 0 {
+            let Ok(header) = Header::decode(&mut input) else { return 0 };
+            self.begin(header).unwrap_or_else(unreadable);
+        }
+        let mut state = lock(&self.state);
+        let node = state.node.node(&self.member).unwrap_or_else(unreadable);
+        let Some((loader, node)) = self.loader.as_mut().zip(node) else { return 0 };
+        bytes.len() - input.rest().len() + loader.load(input.rest(), node).unwrap_or_else(unreadable)
+    }
+
+    fn load_rest(mut self, at: usize, rest: &[u8]) -> Option<Standby> {
+        (self.load_some(at, rest) == rest.len()).then_some(())?;
+        self.loader.take()?.finish().unwrap_or_else(unreadable);
+        {
+            let state = &mut *lock(&self.state);
+            state.node.catch_up(&self.member, usize::MAX, &mut state.events).unwrap_or_else(unreadable);
+        }
+        self.member.adopt(&self.state, true);
+        Some(self)
     }
 }

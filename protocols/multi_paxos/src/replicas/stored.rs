@@ -8,9 +8,9 @@ use super::standby::{Command, Header, take_events};
 use anabranch::core::code::{PUT, log};
 use anabranch::core::link::points::ALL_RECORDS;
 use anabranch::core::machine::Machine;
-use anabranch::core::replica::{Notes, Seed, Slots};
+use anabranch::core::replica::{Notes, Seed, Slots, WriteSnapshot};
 use anabranch::core::tables::machine::Runner;
-use anabranch::core::wal::{Contents, Migrations, RebuildError, Recovered};
+use anabranch::core::wal::{Migrations, RebuildError, Recovered, Row, SnapshotChunks};
 use anabranch::core::wire::{Reader, WireError, put_varint};
 use anabranch::{Bytes, Data, Req};
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ fn entry(relation: &str, row: &impl Data) -> Vec<u8> {
     bytes
 }
 
-pub fn seed(Seed { mut node, catalog, notes, incarnation, founders }: Seed) -> [Vec<Vec<u8>>; 3] {
+pub fn seed(Seed { mut node, catalog, notes, incarnation, founders }: Seed) -> [WriteSnapshot; 3] {
     let header = Header {
         catalog: catalog.into(),
         epoch: incarnation,
@@ -52,22 +52,29 @@ pub fn seed(Seed { mut node, catalog, notes, incarnation, founders }: Seed) -> [
             .collect(),
         ..Header::default()
     };
-    let mut image = vec![encoded(&header)];
-    node.snapshot(&mut |piece| image.push(piece.to_vec()));
+    let header = encoded(&header);
+    let mut length = header.len();
+    node.snapshot(&mut |piece| length += piece.len());
     let voting = Vec::from_iter(founders.iter().map(u32::from));
     let mut head = [entry("latest", &(0u64, voting.clone(), voting)), entry("kv.load", &FIRST_SLOT)].concat();
-    put_varint(image.iter().map(|piece| piece.len() as u64).sum(), &mut head);
-    image.insert(0, head);
+    put_varint(length as u64, &mut head);
+    head.extend(header);
+    let standby = move |put: &mut dyn FnMut(&[u8])| {
+        put(&head);
+        node.snapshot(put);
+    };
     // Without the floor, the first leader would propose in a slot that the standbys ignore.
-    [Vec::new(), vec![entry("floor", &FIRST_SLOT)], image]
+    [Box::new(|_| {}), Box::new(|put| put(&entry("floor", &FIRST_SLOT))), Box::new(standby)]
 }
 
 /// A standby that collects the records that it accepts, instead of replaying them.
 #[derive(Clone, Default)]
 struct Collector {
     header: Header,
+    /// The last record of the snapshot that it has loaded.
+    loaded: u64,
     /// These are as in [`Recovered`].
-    snapshot: Option<Vec<u8>>,
+    snapshot: Option<SnapshotChunks>,
     catalogs: Vec<(usize, Vec<u8>)>,
     records: Vec<(u64, Vec<u8>)>,
 }
@@ -97,50 +104,75 @@ impl Machine for Collector {
     }
 
     fn load(image: &[u8]) -> Option<Collector> {
-        let mut input = Reader::new(image);
-        let (header, mut snapshot) = (Header::decode(&mut input).ok()?, input.rest().to_vec());
-        header.events.iter().for_each(|(_, entries)| snapshot.extend_from_slice(entries));
-        let catalogs = [&header.catalog].into_iter().chain(header.primary.iter().map(|it| &it.catalog));
-        let catalogs = catalogs.map(|catalog| (0, catalog.to_vec())).collect();
-        Some(Collector { header, snapshot: Some(snapshot), catalogs, records: Vec::new() })
+        Collector::default().load_rest(0, image)
+    }
+
+    fn load_some(&mut self, at: usize, bytes: &[u8]) -> usize {
+        let mut input = Reader::new(bytes);
+        if at == 0 {
+            let Ok(header) = Header::decode(&mut input) else { return 0 };
+            self.records.extend(header.backlog.iter().map(|(last, records)| (*last, records.to_vec())));
+            self.catalogs.push((0, header.catalog.to_vec()));
+            self.catalogs.extend(header.primary.iter().map(|it| (self.records.len(), it.catalog.to_vec())));
+            (self.loaded, self.header) = (header.record, Header { backlog: Vec::new(), ..header });
+        }
+        self.snapshot.get_or_insert_default().append(input.rest().to_vec().into());
+        bytes.len()
+    }
+
+    fn load_rest(mut self, at: usize, rest: &[u8]) -> Option<Collector> {
+        self.load_some(at, rest);
+        self.snapshot
+            .as_mut()?
+            .append(self.header.events.iter().map(|(_, entries)| entries.to_vec()).collect());
+        Some(self)
     }
 }
 
 /// The durable state of a part.
-struct Tables(Contents);
+#[derive(Default)]
+struct Tables {
+    /// The encoded rows, by table.
+    rows: BTreeMap<String, Vec<Vec<u8>>>,
+    /// At a standby: the state machine, after its log.
+    runner: Runner<Collector>,
+}
 
 impl Tables {
     fn of(role: &str, part: Recovered) -> Result<Tables, RebuildError> {
         let is_table = |name: &str| name.split('.').next() != Some("kv");
-        part.contents(&Migrations::of(rules::standby::protocol(), role), &is_table, &|_, _, _| None)
-            .map(Tables)
+        let migrations = Migrations::of(rules::standby::protocol(), role);
+        let contents = part.contents(&migrations, &is_table, &|_, _, _| None)?;
+        let (names, mut tables) = (Vec::from_iter(contents.catalog.relation_names()), Tables::default());
+        contents.for_each(|relation, row| {
+            let runner = &mut tables.runner;
+            let is_valid = match (names[relation], row) {
+                (_, Row::Image { next, length, at, bytes }) => {
+                    runner.load_part(&(next, length, at, Bytes::copy_from_slice(bytes)))
+                }
+                ("kv.part", Row::Whole(row)) => runner.load_part(&Data::decode(&mut Reader::new(row))?),
+                (name, Row::Whole(row)) if is_table(name) => {
+                    tables.rows.entry(name.into()).or_default().push(row.to_vec());
+                    return Ok(());
+                }
+                (_, Row::Whole(row)) => {
+                    let (slot, taken) = Data::decode(&mut Reader::new(row))?;
+                    runner.feed(slot, taken).is_ok()
+                }
+            };
+            runner.run(|_, ()| {});
+            is_valid.ok_or(RebuildError::from(WireError::Invalid("log of a standby")))
+        })?;
+        Ok(tables)
     }
 
     fn rows<T: Data>(&self, table: &str) -> Result<Vec<T>, WireError> {
-        let found = self.0.catalog.relation_names().zip(&self.0.relations).filter(|(name, _)| *name == table);
-        found.flat_map(|(_, rows)| rows.iter()).map(|row| T::decode(&mut Reader::new(row))).collect()
+        self.rows.get(table).into_iter().flatten().map(|row| T::decode(&mut Reader::new(row))).collect()
     }
 
     fn is_recovering(&self) -> Result<bool, WireError> {
         let back = self.rows::<anabranch::Id>("back")?;
         Ok(self.rows("lost")?.iter().any(|loss| !back.contains(loss)))
-    }
-
-    /// Executes a standby's log.
-    fn execute(&self) -> Result<Runner<Collector>, WireError> {
-        let (mut runner, names) = (Runner::default(), Vec::from_iter(self.0.catalog.relation_names()));
-        let mut rest = Vec::from_iter(self.0.relations.iter().map(|rows| rows.iter()));
-        for &relation in &self.0.order {
-            let input = &mut Reader::new(rest[relation].next().expect("a row for each position"));
-            let is_valid = match names[relation] {
-                "kv.load" => runner.load(u64::decode(input)?, input.bytes()?),
-                "kv.part" => runner.load_part(&Data::decode(input)?),
-                _ => runner.feed(u64::decode(input)?, Data::decode(input)?).is_ok(),
-            };
-            is_valid.ok_or(WireError::Invalid("log of a standby"))?;
-            runner.run(|_, ()| {});
-        }
-        Ok(runner)
     }
 }
 
@@ -162,7 +194,7 @@ pub fn log_end(acceptor: Recovered, standby: Recovered) -> Result<Option<Vec<u8>
     if is_replaced || acceptor.is_recovering()? || standby.is_recovering()? {
         return Ok(None);
     }
-    let (runner, mut votes) = (standby.execute()?, acceptor.rows::<Vote>("voted")?);
+    let (runner, mut votes) = (&standby.runner, acceptor.rows::<Vote>("voted")?);
     votes.retain(|(slot, ..)| *slot >= runner.next());
     Ok(Some(encoded(&LogEnd {
         origin: runner.machine().header.origin,
@@ -194,20 +226,33 @@ pub fn complete_log(log_ends: &[(u8, &[u8])], is_stopped: bool) -> Option<(u8, V
     Some((*member, encoded(&Vec::from_iter(highest))))
 }
 
-pub fn read(standby: Recovered, tail: Option<&[u8]>) -> Result<(Recovered, Notes), RebuildError> {
-    let (least, mut runner) = (standby.incarnation, Tables::of("replica", standby)?.execute()?);
+pub fn read(
+    standby: Recovered,
+    tail: Option<&[u8]>,
+    until: Option<u64>,
+) -> Result<(Recovered, Notes), RebuildError> {
+    let (least, mut runner) = (standby.incarnation, Tables::of("replica", standby)?.runner);
     // Execution stops at a slot without a vote. That slot was not chosen, so no later one was acknowledged.
     for (slot, taken) in tail.map_or(Ok(Vec::new()), |tail| Data::decode(&mut Reader::new(tail)))? {
         // A command that the standby has buffered is the chosen one.
         let _ = runner.feed(slot, taken);
     }
     runner.run(|_, ()| {});
-    let Collector { header, snapshot, catalogs, records } = runner.into_machine();
+    let Collector { mut header, loaded, snapshot, mut catalogs, mut records } = runner.into_machine();
+    if let Some(until) = until {
+        records.retain(|(last, _)| *last <= until);
+        catalogs.retain(|(from, _)| *from <= records.len());
+        if until < loaded || records.last().map_or(loaded, |(last, _)| *last) != until {
+            return Err(WireError::Invalid("log of a standby: it does not have the requested record").into());
+        }
+        header.record = until;
+    }
     let recovered = Recovered {
         incarnation: least.max(header.epoch + 1),
         replaced: false,
-        snapshot: snapshot.map(Into::into),
+        snapshot,
         records,
+        segments: BTreeMap::new(),
         catalogs,
         tick: header.record,
         cut: None,

@@ -6,7 +6,7 @@
 //! return the written data and the pages count as clean. Handles share the disk, so a test can keep one while the WAL
 //! owns another.
 
-use super::{Disk, DiskError, DiskErrorKind};
+use super::{Disk, DiskError, DiskErrorKind, Source};
 use crate::data::StableHasher;
 use crate::wal::journal::Entries;
 use std::collections::BTreeMap;
@@ -270,6 +270,18 @@ fn answer<T>(last: bool, op: &'static str, name: &str, value: T) -> Result<T, Di
     if last { Err(error(op, name, DiskErrorKind::Crashed)) } else { Ok(value) }
 }
 
+/// Returns short pieces, so that rows and snapshots span several.
+struct ShortReads(Vec<u8>);
+
+impl Source for ShortReads {
+    fn length(&self) -> u64 {
+        self.0.length()
+    }
+    fn read(&self, at: u64, most: usize) -> Result<Vec<u8>, DiskError> {
+        self.0.read(at, most.min(1 + self.0.len() % 61 + self.0.len() / 1000))
+    }
+}
+
 impl Disk for SimDisk {
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
         let mut state = self.lock();
@@ -282,10 +294,8 @@ impl Disk for SimDisk {
         let data = state.file("read", name)?.data.clone();
         answer(last, "read", name, data)
     }
-    /// Returns short chunks, so that rows and snapshots span several.
-    fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
-        let data = self.read(name)?;
-        Ok(data.chunks(1 + data.len() % 61 + data.len() / 1000).map(<[u8]>::to_vec).collect())
+    fn source(&mut self, name: &str) -> Result<Arc<dyn Source>, DiskError> {
+        Ok(Arc::new(ShortReads(self.read(name)?)))
     }
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         let mut state = self.lock();

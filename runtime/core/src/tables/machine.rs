@@ -1,6 +1,6 @@
 //! Drives a state machine: applies each slot once and in order, and buffers commands that arrive early.
 
-use crate::code::{PUT, log};
+use crate::code::{PUT, log, pass_on};
 use crate::data::{Bytes, Data};
 use crate::machine::{History, Image, Machine, NOT_IMPLEMENTED, PIECE};
 use crate::node::partition_of;
@@ -209,11 +209,27 @@ impl<M: Machine> Runner<M> {
     pub fn image(&self) -> Image {
         Image::new(self.machine.pieces())
     }
-    /// Passes the contents of `out` to `put`, followed by the next slot and the snapshot, encoded as in a WAL record.
-    pub fn snapshot(&self, out: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
+    /// Appends to `out` the entries of the snapshot, of a partly received one, and of the buffered commands, which
+    /// have the tags `load`, `part` and `feed`. Passes full chunks on to `put`.
+    pub fn snapshot(
+        &self,
+        load: u64,
+        part: &[u64],
+        feed: u64,
+        out: &mut Vec<u8>,
+        put: &mut dyn FnMut(&[u8]),
+    ) {
         let (length, pieces) = self.machine.pieces();
+        log(out, load, PUT);
         self.next.encode(out);
         put_pieces(length, pieces, out, put);
+        part.iter().for_each(|tag| self.snapshot_parts(*tag, out, put));
+        for (slot, command) in self.early() {
+            log(out, feed, PUT);
+            slot.encode(out);
+            command.encode(out);
+            pass_on(out, put);
+        }
     }
     /// The total length of the snapshot that is being received, or 0 if there is none.
     pub fn incoming(&self) -> u64 {

@@ -38,6 +38,15 @@ pub(super) struct Relation {
     pub columns: Vec<(String, Schema)>,
 }
 
+/// One entry of a record or snapshot.
+pub(super) struct Entry<'a> {
+    /// The index of its relation.
+    pub relation: usize,
+    pub key: &'a [u8],
+    /// `None` for a deletion.
+    pub row: Option<&'a [u8]>,
+}
+
 /// Rows that must not be dropped, but that the new program cannot hold: their encoded keys, by error message.
 #[derive(Default)]
 pub(super) struct Missed(BTreeMap<String, BTreeSet<Vec<u8>>>);
@@ -103,6 +112,26 @@ impl Catalog {
             fits.then_some(Relation { name, tag, key, columns }).ok_or(WireError::Invalid("catalog"))
         })?;
         if input.is_empty() { Ok(Catalog { roles, relations }) } else { Err(WireError::Trailing) }
+    }
+
+    /// Reads the columns of an entry.
+    pub(super) fn entry<'a>(
+        &self,
+        tag: u64,
+        operation: u8,
+        input: &mut Reader<'a>,
+    ) -> Result<Entry<'a>, WireError> {
+        let relation = self.relations.iter().position(|relation| relation.tag == tag);
+        let relation = relation.ok_or(WireError::Invalid("table in a WAL record"))?;
+        let (keys, values) = self.relations[relation].columns.split_at(self.relations[relation].key);
+        let start = input.rest();
+        keys.iter().try_for_each(|(_, schema)| schema.skip(input))?;
+        let (key, mut row) = (&start[..start.len() - input.rest().len()], None);
+        if operation == PUT {
+            values.iter().try_for_each(|(_, schema)| schema.skip(input))?;
+            row = Some(&start[..start.len() - input.rest().len()]);
+        }
+        Ok(Entry { relation, key, row })
     }
 
     /// Builds the translation from this catalog to `other`, or lists all incompatibilities. `stranded` gives the

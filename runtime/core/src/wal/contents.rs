@@ -1,48 +1,62 @@
 //! Reads the rows of a data directory by its own catalog, without the program that wrote them.
+//!
+//! The files are streamed. A snapshot has each key once, so only the keys in the WAL are counted, by a hash. A row of
+//! the snapshot is current if its key is not counted, and an entry of the WAL if it is the last with its key.
 
-use super::catalog::{Catalog, Defaults, Migrations, Missed};
-use super::rebuild::{certain, parts};
+use super::catalog::{Catalog, Defaults, Entry, Migrations, Missed};
+use super::rebuild::{certain, parts, ticks};
+use super::upgrade::{ImageEntry, Loader, Piece, Upgrade, image_tags};
 use super::{RebuildError, Recovered};
-use crate::code::{PUT, read_log};
+use crate::code::read_log;
+use crate::tables::Map;
 use crate::wire::{Reader, WireError};
-use std::collections::HashMap;
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::sync::Arc;
+
+/// The memory for counting a key, in bytes.
+const COUNT_BYTES: usize = 32;
+/// So many keys are always counted at once. Beyond that, the counts take at most a quarter of the files' size.
+const FEW_KEYS: usize = if cfg!(test) { 8 } else { 1 << 20 };
 
 /// The durable state of a node.
-#[derive(Debug, Default)]
 pub struct Contents {
     /// The schema of all rows: the newest catalog that any data was written with, after the migrations.
     pub catalog: Catalog,
-    /// The rows of each relation, in the order of [`Catalog::relation_names`].
-    pub relations: Vec<Rows>,
-    /// For each row of a state machine or a durable event, in WAL order: the index of its relation.
-    pub order: Vec<usize>,
+    /// For each relation: whether it is a table.
+    tables: Vec<bool>,
+    recovered: Recovered,
+    /// As in [`Recovered::catalogs`].
+    upgrades: Vec<(usize, Arc<Upgrade>)>,
 }
 
-/// Encoded rows.
-#[derive(Clone, Debug, Default)]
-pub struct Rows {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
+/// A stored row.
+#[derive(Clone, Copy, Debug)]
+pub enum Row<'a> {
+    /// Its encoded columns.
+    Whole(&'a [u8]),
+    /// A part of a state machine's snapshot. The parts of a row are consecutive.
+    Image {
+        /// The first column: the slot after the snapshot.
+        next: u64,
+        /// The length of the whole snapshot.
+        length: u64,
+        /// The offset of `bytes` in it.
+        at: u64,
+        /// The part.
+        bytes: &'a [u8],
+    },
 }
 
-impl Rows {
-    fn push(&mut self, row: &[u8]) {
-        self.bytes.extend_from_slice(row);
-        self.ends.push(self.bytes.len());
+/// An error of the files, or of their visitor.
+enum Stop<E> {
+    Unreadable(WireError),
+    Visitor(E),
+}
+
+impl<E> From<WireError> for Stop<E> {
+    fn from(error: WireError) -> Stop<E> {
+        Stop::Unreadable(error)
     }
-
-    /// The rows, each as its encoded columns.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        (0..self.ends.len()).map(|i| &self.bytes[i.checked_sub(1).map_or(0, |i| self.ends[i])..self.ends[i]])
-    }
-}
-
-/// One entry of a record or snapshot.
-struct Entry<'a> {
-    relation: usize,
-    key: &'a [u8],
-    /// `None` for a deletion.
-    row: Option<&'a [u8]>,
 }
 
 impl Recovered {
@@ -56,95 +70,146 @@ impl Recovered {
         is_table: &dyn Fn(&str) -> bool,
         defaults: &Defaults<'_>,
     ) -> Result<Contents, RebuildError> {
-        let used = self.used_catalogs();
-        let Some((_, newest)) = used.last().copied().or(self.catalogs.last()) else {
-            return Ok(Contents::default());
-        };
         let renamed = |written: &[u8]| {
             let mut catalog = Catalog::decode(written)?;
             migrations.rename(&mut catalog);
             Ok::<_, WireError>(catalog)
         };
-        let catalog = migrations.without_dropped(renamed(newest)?);
-        let (mut translations, mut missed) = (Vec::new(), Missed::default());
+        let (used, mut upgrades) = (self.used_catalogs(), Vec::new());
+        let catalog = match used.last().copied().or(self.catalogs.last()) {
+            Some((_, newest)) => migrations.without_dropped(renamed(newest)?),
+            None => Catalog::default(),
+        };
         for (from, written) in used {
             let written = renamed(written)?;
             let translation =
                 (written != catalog).then(|| catalog.upgrade_from(&written, migrations, defaults));
-            translations.push((*from, translation.transpose()?));
+            upgrades.push((*from, Arc::new(Upgrade::with(written, translation.transpose()?))));
         }
-        let mut translate = |at: Option<usize>, bytes: &[u8]| {
-            let found = match at {
-                Some(at) => translations.iter().rfind(|(from, _)| *from <= at),
-                None => translations.first(),
-            };
-            let translation = found.and_then(|(_, translation)| translation.as_ref());
-            translation.map(|translation| translation.entries(bytes, true, &mut missed)).transpose()
-        };
+        let tables = catalog.relations().iter().map(|it| it.key > 0 || is_table(&it.name)).collect();
+        Ok(Contents::new(catalog, tables, self, upgrades))
+    }
+}
 
-        let snapshot = self.snapshot.map(|chunks| chunks.whole()).unwrap_or_default();
-        let snapshot = translate(None, &snapshot)?.unwrap_or(snapshot);
-        let (records, _) = parts(&self.records)?;
-        let (committed, mut wal) = (certain(&records), Vec::new());
-        for (at, (parts, (_, record))) in records.into_iter().zip(self.records).take(committed).enumerate() {
-            for changes in parts.ticks.into_iter().map(|tick| &record[tick]) {
-                wal.extend_from_slice(translate(Some(at), changes)?.as_deref().unwrap_or(changes));
+impl Contents {
+    pub(super) fn new(
+        catalog: Catalog,
+        tables: Vec<bool>,
+        recovered: Recovered,
+        upgrades: Vec<(usize, Arc<Upgrade>)>,
+    ) -> Contents {
+        Contents { catalog, tables, recovered, upgrades }
+    }
+
+    /// Visits each row, with the index of its relation in [`Catalog::relation_names`]. The rows of state machines and
+    /// durable events come in the order of the WAL. Fails if rows would be dropped without a `drop` statement.
+    pub fn for_each<E: From<RebuildError>>(
+        &self,
+        mut visit: impl FnMut(usize, Row<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        match self.scan(&mut |relation, row| visit(relation, row).map_err(Stop::Visitor)) {
+            Ok(missed) => Ok(missed.check()?),
+            Err(Stop::Unreadable(error)) => Err(RebuildError::from(error).into()),
+            Err(Stop::Visitor(error)) => Err(error),
+        }
+    }
+
+    fn scan<E: From<WireError>>(
+        &self,
+        visit: &mut dyn FnMut(usize, Row<'_>) -> Result<(), E>,
+    ) -> Result<Missed, E> {
+        let (snapshot, secret) = (self.recovered.snapshot.clone().unwrap_or_default(), RandomState::new());
+        let most = FEW_KEYS.max((snapshot.length() + self.recovered.wal_bytes() as usize) / 4 / COUNT_BYTES);
+        // Two keys have the same 96 bits with a probability of 10⁻¹³, among a hundred million.
+        let hash = |entry: &Entry<'_>| {
+            let mut hasher = secret.build_hasher();
+            hasher.write_usize(entry.relation);
+            hasher.write(entry.key);
+            let first = hasher.finish();
+            hasher.write_u8(0);
+            (first as u32, (first >> 32) as u32, hasher.finish() as u32)
+        };
+        let (images, mut pass, mut passes) = (image_tags(&self.catalog), 0, 1);
+        loop {
+            let (mut counts, mut total) = (Map::<(u32, u32, u32), u32>::default(), 0);
+            let key = |entry: &Entry<'_>| Some(hash(entry)).filter(|key| key.0 as usize % passes == pass);
+            self.each_tick(&mut Missed::default(), &mut |changes| {
+                self.each_entry(changes, |entry| {
+                    if self.tables[entry.relation] {
+                        total += 1;
+                        if let Some(key) = key(&entry).filter(|_| passes > 1 || counts.len() <= most) {
+                            *counts.get_or_insert_with(key, || 0) += 1;
+                        }
+                    }
+                    Ok::<(), WireError>(())
+                })
+            })?;
+            if passes == 1 && counts.len() > most {
+                passes = usize::div_ceil(total, most);
+                continue;
+            }
+
+            let mut visit_piece = |piece: Piece<'_>, is_in_wal: bool| match piece {
+                Piece::Image(..) if pass > 0 => Ok(()),
+                Piece::Image(ImageEntry { tag, next, length, at }, bytes) => {
+                    let relation = self.catalog.entry(tag, 0, &mut Reader::new(&[]))?.relation;
+                    visit(relation, Row::Image { next, length, at, bytes })
+                }
+                Piece::Entries(entries) => self.each_entry(entries, |entry| {
+                    let is_current = match self.tables[entry.relation].then(|| key(&entry)) {
+                        None => pass == 0,
+                        Some(None) => false,
+                        Some(Some(key)) => match counts.get_mut(&key) {
+                            Some(left) if is_in_wal => std::mem::replace(left, left.saturating_sub(1)) == 1,
+                            count => count.is_none(),
+                        },
+                    };
+                    let Some(row) = entry.row.filter(|_| is_current) else { return Ok(()) };
+                    if !images.contains(&self.catalog.relations()[entry.relation].tag) {
+                        return visit(entry.relation, Row::Whole(row));
+                    }
+                    let mut input = Reader::new(row);
+                    let (next, bytes) = (input.varint()?, input.bytes()?);
+                    visit(entry.relation, Row::Image { next, length: bytes.len() as u64, at: 0, bytes })
+                }),
+            };
+            let mut loader = Loader::new(self.upgrades.first().map(|(_, it)| it.clone()).unwrap_or_default());
+            snapshot.clone().feed(|bytes| loader.split(bytes, |piece| visit_piece(piece, false)))?;
+            let mut missed = loader.into_missed()?;
+            self.each_tick(&mut missed, &mut |changes| visit_piece(Piece::Entries(changes), true))?;
+            pass += 1;
+            if pass == passes {
+                return Ok(missed);
             }
         }
-        missed.check()?;
-        Ok(compact(catalog, &snapshot, &wal, is_table)?)
     }
-}
 
-/// Applies the WAL to the snapshot. Only the WAL is indexed, since a snapshot has each key once.
-fn compact(
-    catalog: Catalog,
-    snapshot: &[u8],
-    wal: &[u8],
-    is_table: &dyn Fn(&str) -> bool,
-) -> Result<Contents, WireError> {
-    let tables = Vec::from_iter(catalog.relations().iter().map(|r| r.key > 0 || is_table(&r.name)));
-    let mut changes = Vec::new();
-    entries(&catalog, wal, |entry| changes.push(entry))?;
-    let mut last: Vec<HashMap<&[u8], usize>> = vec![HashMap::new(); tables.len()];
-    for (at, entry) in changes.iter().enumerate().filter(|(_, entry)| tables[entry.relation]) {
-        last[entry.relation].insert(entry.key, at);
-    }
-    let (mut relations, mut order) = (vec![Rows::default(); tables.len()], Vec::new());
-    let mut keep = |entry: &Entry<'_>, at: Option<usize>| {
-        let is_table = tables[entry.relation];
-        if let Some(row) =
-            entry.row.filter(|_| !is_table || last[entry.relation].get(entry.key).copied() == at)
-        {
-            relations[entry.relation].push(row);
-            order.extend((!is_table).then_some(entry.relation));
+    /// Visits the translated changes of each committed tick in the WAL.
+    fn each_tick<E: From<WireError>>(
+        &self,
+        missed: &mut Missed,
+        visit: &mut dyn FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (records, _) = parts(&self.recovered.records)?;
+        for at in (0..certain(&records)).filter(|at| !records[*at].rolled_back) {
+            let upgrade = self.upgrades.iter().rfind(|(from, _)| *from <= at);
+            for changes in ticks(&self.recovered.body(at)?)? {
+                visit(&upgrade.map_or(Ok(changes.into()), |(_, it)| it.translate(changes, true, missed))?)?;
+            }
         }
-    };
-    entries(&catalog, snapshot, |entry| keep(&entry, None))?;
-    changes.iter().enumerate().for_each(|(at, entry)| keep(entry, Some(at)));
-    Ok(Contents { catalog, relations, order })
-}
+        Ok(())
+    }
 
-fn entries<'a>(
-    catalog: &Catalog,
-    bytes: &'a [u8],
-    mut visit: impl FnMut(Entry<'a>),
-) -> Result<(), WireError> {
-    let (mut input, relations) = (Reader::new(bytes), catalog.relations());
-    while !input.is_empty() {
-        let (tag, operation) = read_log(&mut input)?;
-        let relation = relations.iter().position(|relation| relation.tag == tag);
-        let relation = relation.ok_or(WireError::Invalid("table in a WAL record"))?;
-        let (keys, values) = relations[relation].columns.split_at(relations[relation].key);
-        let start = input.rest();
-        keys.iter().try_for_each(|(_, schema)| schema.skip(&mut input))?;
-        let key = &start[..start.len() - input.rest().len()];
-        let mut row = None;
-        if operation == PUT {
-            values.iter().try_for_each(|(_, schema)| schema.skip(&mut input))?;
-            row = Some(&start[..start.len() - input.rest().len()]);
+    fn each_entry<E: From<WireError>>(
+        &self,
+        entries: &[u8],
+        mut visit: impl FnMut(Entry<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut input = Reader::new(entries);
+        while !input.is_empty() {
+            let (tag, operation) = read_log(&mut input)?;
+            visit(self.catalog.entry(tag, operation, &mut input)?)?;
         }
-        visit(Entry { relation, key, row });
+        Ok(())
     }
-    Ok(())
 }

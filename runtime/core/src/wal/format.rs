@@ -246,21 +246,30 @@ pub(super) struct Snapshot {
     pub image: SnapshotChunks,
 }
 
-/// Parses and validates the snapshot after record `last`. The error is the offset of the damage.
-pub(super) fn snapshot(identity: &Identity, mut file: SnapshotChunks, last: u64) -> Result<Snapshot, u64> {
-    let head = file.take(SNAPSHOT);
+/// Parses and validates the snapshot after record `last`.
+pub(super) fn snapshot(
+    identity: &Identity,
+    mut file: SnapshotChunks,
+    last: u64,
+) -> Result<Snapshot, OpenError> {
+    let what = "the snapshot's checksum is wrong";
+    let corrupt = |offset| Err(OpenError::Corrupt { file: snapshot_name(last), offset, what });
+    let head = file.take(SNAPSHOT)?;
     if head.len() < SNAPSHOT {
-        return Err(head.len() as u64);
+        return corrupt(head.len() as u64);
     }
     let catalog_bytes = u32_at(&head, 28) as usize;
     if catalog_bytes > file.length() {
-        return Err(28);
+        return corrupt(28);
     }
-    let (catalog, tick, mut sum) = (file.take(catalog_bytes), u64_at(&head, 20), Sum::default());
-    file.0.iter().for_each(|piece| sum.add(piece));
+    let (catalog, tick, mut sum) = (file.take(catalog_bytes)?, u64_at(&head, 20), Sum::default());
+    let image = file.clone();
+    while let Some(piece) = file.piece(usize::MAX)? {
+        sum.add(&piece);
+    }
     match snapshot_header(identity, last, tick, &catalog, &sum).starts_with(&head) {
-        true => Ok(Snapshot { tick, catalog, image: file }),
-        false => Err(0),
+        true => Ok(Snapshot { tick, catalog, image }),
+        false => corrupt(0),
     }
 }
 

@@ -3,10 +3,12 @@
 //! Everything is read and validated before anything is changed, so a failed recovery preserves the evidence.
 
 use super::format::{self, Kind, NodeFile, SEGMENT, any_record, number, record, segment_name, snapshot_name};
+use super::segment::StoredSegment;
 use super::write::write_node_file;
 use super::{Identity, Log, LogOptions, OpenError, SnapshotChunks, journal};
 use crate::disk::{Disk, DiskError};
 use crate::link::points::{ALL_RECORDS, push_end};
+use std::collections::BTreeMap;
 
 /// The state that a restarted node starts from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,6 +21,9 @@ pub struct Recovered {
     pub snapshot: Option<SnapshotChunks>,
     /// Records after it, in order: tick and body.
     pub records: Vec<(u64, Vec<u8>)>,
+    /// The segments that were left on disk, each by the index of an empty record that stands for all of its records.
+    #[doc(hidden)]
+    pub segments: BTreeMap<usize, StoredSegment>,
     /// The catalogs that the records were written with, each with the index in `records` from which it applies. The
     /// first also applies to the snapshot.
     pub catalogs: Vec<(usize, Vec<u8>)>,
@@ -109,7 +114,20 @@ pub fn owner<D: Disk>(disk: &mut D) -> Result<Identity, OpenError> {
 
 /// Returns what [`Log::open`] would recover, and changes nothing.
 pub fn read<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Recovered, OpenError> {
-    let Found { mut recovered, next, .. } = validate(disk, identity)?;
+    read_some(disk, identity, None)
+}
+
+/// Like [`read`], for the state after the durable record `last`. The node may be running, unless it writes a snapshot.
+pub fn read_until<D: Disk>(disk: &mut D, identity: &Identity, last: u64) -> Result<Recovered, OpenError> {
+    read_some(disk, identity, Some(last))
+}
+
+fn read_some<D: Disk>(disk: &mut D, identity: &Identity, until: Option<u64>) -> Result<Recovered, OpenError> {
+    let Found { mut recovered, next, .. } = validate(disk, identity, until)?;
+    if until.is_some_and(|last| next - 1 != last) {
+        let what = "the WAL does not have the requested record";
+        return Err(OpenError::Corrupt { file: "node".into(), offset: 0, what });
+    }
     if recovered.incarnation > 1 {
         push_end(&mut recovered.ends, recovered.incarnation - 1, next - 1);
     }
@@ -130,7 +148,7 @@ impl<D: Disk> Log<D> {
         options: LogOptions,
         least: u64,
     ) -> Result<(Recovered, Log<D>), OpenError> {
-        let Found { mut recovered, replaces, next, durable, remove } = validate(&mut disk, identity)?;
+        let Found { mut recovered, replaces, next, durable, remove } = validate(&mut disk, identity, None)?;
         recovered.incarnation = recovered.incarnation.max(least);
         if recovered.incarnation > 1 {
             // This end becomes durable together with the new incarnation, and so before any peer hears of it.
@@ -165,7 +183,8 @@ impl<D: Disk> Log<D> {
     }
 }
 
-fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError> {
+fn validate<D: Disk>(disk: &mut D, identity: &Identity, until: Option<u64>) -> Result<Found, OpenError> {
+    let is_wanted = |record: u64| until.is_none_or(|last| record <= last);
     let names = disk.list()?;
     let mut segments: Vec<u64> = names.iter().filter_map(|name| number(name, ".log")).collect();
     let mut snapshots: Vec<u64> = names.iter().filter_map(|name| number(name, ".snap")).collect();
@@ -178,7 +197,7 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
         return Err(OpenError::Corrupt { file: "node".into(), offset: 0, what });
     };
 
-    if segments.last().copied().unwrap_or(0) < node_file.segment {
+    if until.is_none() && segments.last().copied().unwrap_or(0) < node_file.segment {
         let what = "the segment is missing";
         return Err(OpenError::Corrupt { file: segment_name(node_file.segment), offset: 0, what });
     }
@@ -186,10 +205,7 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
     let mut remove: Vec<String> = snapshots.into_iter().map(snapshot_name).collect();
     let (mut tick, mut snapshot, mut catalogs) = (0, None, Vec::new());
     if let Some(last) = base {
-        let file = snapshot_name(last);
-        let pieces = SnapshotChunks::from_iter(disk.read_pieces(&file)?);
-        let corrupt = |offset| OpenError::Corrupt { file, offset, what: "the snapshot's checksum is wrong" };
-        let found = format::snapshot(identity, pieces, last).map_err(corrupt)?;
+        let found = format::snapshot(identity, SnapshotChunks::of(disk.source(&snapshot_name(last))?), last)?;
         (tick, snapshot) = (found.tick, Some(found.image));
         catalogs.push((0, found.catalog));
     }
@@ -207,7 +223,7 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
         next = first;
     }
 
-    let mut records = Vec::new();
+    let (mut records, mut stored) = (Vec::new(), BTreeMap::new());
     let (mut durable, mut cut) = (base, None);
     for (i, &first) in segments.iter().enumerate() {
         let file = segment_name(first);
@@ -220,9 +236,10 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
         };
         // A segment is started only when all earlier records are durable.
         durable = durable.max(first - 1);
-        let mut at = SEGMENT;
+        let (mut at, earlier) = (SEGMENT, records.len());
         // A segment ends where the next one begins, even if it contains more records.
         while end != Some(next)
+            && is_wanted(next)
             && let Some(found) = record(nonce, &bytes[at..]).filter(|found| found.index == next)
         {
             durable = durable.max(found.durable);
@@ -242,7 +259,14 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
                 }
             }
         }
+        let has_one_catalog = catalogs.last().is_some_and(|(from, it)| *from <= earlier && !it.is_empty());
+        if end == Some(next) && has_one_catalog && StoredSegment::is_worthwhile(&records[earlier..]) {
+            let segment = StoredSegment::new(disk.source(&file)?, nonce, &records[earlier..], next);
+            records.splice(earlier.., [(tick, Vec::new())]);
+            stored.insert(earlier, segment);
+        }
         match end {
+            _ if !is_wanted(next) => break,
             Some(end) if next == end => continue,
             Some(_) => return Err(corrupt(at, "a record is damaged, and later records exist")),
             None => {}
@@ -264,17 +288,22 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
             cut = Some(TornTail { file: file.clone(), offset: at as u64 });
         }
     }
-    if names.iter().any(|name| name == journal::MARKER) {
-        let later = journal::recover(disk, node_file.incarnation, next)?;
+    if is_wanted(next) && names.iter().any(|name| name == journal::MARKER) {
+        let mut later = journal::recover(disk, node_file.incarnation, next)?;
+        later.truncate(until.map_or(usize::MAX, |last| (last + 1 - next) as usize));
         tick = later.last().map_or(tick, |(tick, _)| *tick);
         next += later.len() as u64;
         records.extend(later);
         remove.push(journal::MARKER.to_owned());
     }
     // Recomputed at each start, because the records in which the node reacted to the loss may be rolled back later.
-    let replaced = node_file.replaced && snapshot.is_none() && super::rebuild::change_nothing(&records);
+    let replaced = node_file.replaced
+        && snapshot.is_none()
+        && stored.is_empty()
+        && super::rebuild::change_nothing(&records);
     let incarnation = node_file.incarnation + 1;
     let ends = node_file.ends;
-    let recovered = Recovered { incarnation, replaced, snapshot, records, catalogs, tick, cut, ends };
+    let recovered =
+        Recovered { incarnation, replaced, snapshot, records, segments: stored, catalogs, tick, cut, ends };
     Ok(Found { recovered, replaces: node_file.replaced, next, durable, remove })
 }

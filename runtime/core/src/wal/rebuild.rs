@@ -1,15 +1,13 @@
 //! Rebuilds a node's state from its WAL, which another version of the program may have written.
 
 use super::Recovered;
-use super::catalog::{Catalog, Migrations, Missed, Translation};
-use crate::code::items;
+use super::catalog::Missed;
+use super::upgrade::{Loader, Upgrade};
 use crate::data::Data;
 use crate::link::points::Points;
-use crate::machine::PIECE;
 use crate::node::{Node, Protocol};
 use crate::wire::{Reader, WireError, move_bytes, put_varint};
-use std::borrow::Cow;
-use std::ops::Range;
+use std::sync::Arc;
 
 /// Moves a tick's durable changes into `record`. All ticks of a round (one turn of the event loop) share one WAL
 /// record, so recovery never sees only part of a macro-step.
@@ -81,12 +79,39 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
     }))
 }
 
-/// A parsed record: the byte ranges of its ticks' changes, and its dependencies.
+/// The changes of each tick of a record.
+pub(super) fn ticks(record: &[u8]) -> Result<Vec<&[u8]>, WireError> {
+    let (mut input, mut ticks) = (Reader::new(record), Vec::new());
+    while !input.is_empty() {
+        if let Part::Tick(changes) = part(&mut input)? {
+            ticks.push(changes);
+        }
+    }
+    Ok(ticks)
+}
+
+/// Whether a record is well-formed, and has no notes.
+pub(super) fn has_only_ticks(record: &[u8]) -> bool {
+    let mut input = Reader::new(record);
+    while !input.is_empty() && matches!(part(&mut input), Ok(Part::Tick(_))) {
+        if input.is_empty() {
+            return true;
+        }
+    }
+    record.is_empty()
+}
+
+/// Applies concatenated records that the node's program has written.
+pub fn replay_records(records: &[u8], node: &mut dyn Node) -> Result<(), WireError> {
+    ticks(records)?.into_iter().try_for_each(|changes| node.replay(&mut Reader::new(changes)))
+}
+
+/// What the notes say about a record.
 #[derive(Default)]
 pub(super) struct Parts {
-    pub ticks: Vec<Range<usize>>,
+    has_changes: bool,
     on: Points,
-    rolled_back: bool,
+    pub rolled_back: bool,
 }
 
 /// The contents of the [`Note::Ends`] notes, in order.
@@ -99,10 +124,7 @@ pub(super) fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), W
         let (mut input, mut parts) = (Reader::new(record), Parts::default());
         while !input.is_empty() {
             match part(&mut input)? {
-                Part::Tick(changes) => {
-                    let end = record.len() - input.rest().len();
-                    parts.ticks.push(end - changes.len()..end);
-                }
+                Part::Tick(changes) => parts.has_changes |= !changes.is_empty(),
                 Part::Note(Note::On(points)) => parts.on = points,
                 Part::Note(Note::Ends(name, statement)) => ends.push((name, statement)),
                 Part::Note(Note::Void(count)) => {
@@ -125,7 +147,7 @@ pub(super) fn certain(records: &[Parts]) -> usize {
 
 /// Whether these records contain only notes and rolled-back changes.
 pub(super) fn change_nothing(records: &[(u64, Vec<u8>)]) -> bool {
-    parts(records).is_ok_and(|(all, _)| all.iter().flat_map(|parts| &parts.ticks).all(|tick| tick.is_empty()))
+    parts(records).is_ok_and(|(all, _)| !all.iter().any(|parts| parts.has_changes))
 }
 
 /// A recovered state, split into a committed part and records that may still be rolled back.
@@ -155,73 +177,6 @@ pub enum RebuildError {
          stop it gracefully"
     )]
     Uncertain,
-}
-
-/// The translation from the encoded catalog `written` to that of `protocol`, unless they are the same. `node` is a new
-/// one. Adds a message to `changes` for each rename.
-fn translation(
-    written: &[u8],
-    protocol: &dyn Protocol,
-    role: u16,
-    node: &dyn Node,
-    changes: &mut Vec<String>,
-) -> Result<Option<Translation>, RebuildError> {
-    let catalog = Catalog::of(protocol, role);
-    if written == catalog.encode() {
-        return Ok(None);
-    }
-    // A new column gets its declared default, or else the value in a new node, which is a variable's initial value.
-    let firsts = |name: &str, column: usize| {
-        let relation = protocol.logged.iter().find(|l| l.role == role && l.name == name)?;
-        let rows = node.rows(name).unwrap_or_default();
-        let row = rows.first().and_then(|row| items(row, relation.columns.len()));
-        let first = relation.firsts.get(column)?.as_ref().or(row.map(|row| &row[column]))?;
-        let mut out = Vec::new();
-        relation.columns[column].1.encode(first, &mut out).ok()?;
-        Some(out)
-    };
-    let migrations = Migrations::of(protocol, protocol.roles[usize::from(role)]);
-    let mut written = Catalog::decode(written)?;
-    changes.extend(migrations.rename(&mut written));
-    let stranded = |table: &str| written.stranded(table, protocol, role);
-    let is_elsewhere = |table: &str| written.is_elsewhere(table, protocol, role);
-    let translation = written.translation(&catalog, &migrations, &firsts, &stranded, &is_elsewhere);
-    translation.map(Some).map_err(RebuildError::Changed)
-}
-
-/// Translates records one at a time, for a standby whose primary may run another version of the program.
-#[derive(Debug, Default)]
-pub struct Upgrade(Option<Translation>);
-
-impl Upgrade {
-    /// For records that were written with the encoded catalog `written`. `node` is a new one.
-    pub fn new(
-        written: &[u8],
-        protocol: &dyn Protocol,
-        role: u16,
-        node: &dyn Node,
-    ) -> Result<Upgrade, RebuildError> {
-        translation(written, protocol, role, node, &mut Vec::new()).map(Upgrade)
-    }
-
-    /// Translates the entries of a tick or a snapshot. Fails if rows would be dropped without a `drop` statement.
-    pub fn entries<'a>(&self, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>, RebuildError> {
-        let Some(translation) = &self.0 else { return Ok(Cow::Borrowed(bytes)) };
-        let mut missed = Missed::default();
-        let entries = translation.entries(bytes, true, &mut missed)?;
-        missed.check().map(|()| Cow::Owned(entries))
-    }
-
-    /// Applies concatenated records without notes.
-    pub fn replay(&self, records: &[u8], node: &mut dyn Node) -> Result<(), RebuildError> {
-        let mut input = Reader::new(records);
-        while !input.is_empty() {
-            if let Part::Tick(changes) = part(&mut input)? {
-                node.replay(&mut Reader::new(&self.entries(changes)?))?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Recovered {
@@ -268,27 +223,26 @@ impl Recovered {
     }
 
     fn replay(
-        self,
+        mut self,
         protocol: &dyn Protocol,
         role: u16,
         node: &mut dyn Node,
         speculates: bool,
     ) -> Result<(Vec<String>, Option<RecoveredHistory>), RebuildError> {
-        let (mut changes, mut translations) = (Vec::new(), Vec::new());
+        let mut upgrades = Vec::new();
         for (from, written) in self.used_catalogs() {
-            translations.push((*from, translation(written, protocol, role, node, &mut changes)?));
+            upgrades.push((*from, Arc::new(Upgrade::new(written, protocol, role, node)?)));
         }
 
         let mut missed = Missed::default();
-        if let Some(image) = self.snapshot {
-            match translations.first() {
-                Some((_, Some(translation))) => {
-                    let translated = translation.entries(&image.whole(), true, &mut missed)?;
-                    let pieces = translated.chunks(PIECE).map(<[u8]>::to_vec).collect();
-                    drop(translated);
-                    node.restore(pieces)?;
+        if let Some(image) = self.snapshot.take() {
+            match upgrades.first().filter(|(_, upgrade)| upgrade.translates()) {
+                Some((_, upgrade)) => {
+                    let mut loader = Loader::new(upgrade.clone());
+                    image.feed(|bytes| loader.load(bytes, node))?;
+                    missed = loader.into_missed()?;
                 }
-                _ => node.restore(image)?,
+                None => node.restore(image)?,
             }
         }
         let (records, ends) = parts(&self.records)?;
@@ -299,30 +253,29 @@ impl Recovered {
         let certainly =
             |node: &dyn Node| RecoveredHistory { node: node.fork(), records: Vec::new(), ends: ends.clone() };
         let mut past = (speculates && certain == 0).then(|| certainly(node));
-        // Free each record after its replay, so that later rows can reuse its memory.
-        for (at, (parts, (_, record))) in records.into_iter().zip(self.records).enumerate() {
-            let translation = translations.iter().rev().find(|(from, _)| *from <= at);
-            let mut ticks = Vec::new();
-            for changes in parts.ticks.into_iter().map(|tick| &record[tick]) {
-                let changes = match translation {
-                    Some((_, Some(translation))) => {
-                        Cow::Owned(translation.entries(changes, at < certain, &mut missed)?)
-                    }
-                    _ => Cow::Borrowed(changes),
+        for (at, parts) in records.into_iter().enumerate() {
+            let (upgrade, record) = (upgrades.iter().rfind(|(from, _)| *from <= at), self.body(at)?);
+            let mut replayed = Vec::new();
+            for changes in ticks(&record)?.into_iter().filter(|_| !parts.rolled_back) {
+                let changes = match upgrade {
+                    Some((_, upgrade)) => upgrade.translate(changes, at < certain, &mut missed)?,
+                    None => changes.into(),
                 };
                 node.replay(&mut Reader::new(&changes))?;
                 if past.is_some() {
-                    ticks.push(changes.into_owned());
+                    replayed.push(changes.into_owned());
                 }
             }
+            // Later rows can reuse the record's memory.
+            self.records[at].1 = Vec::new();
             if let Some(past) = &mut past {
-                past.records.push((ticks, parts.on));
+                past.records.push((replayed, parts.on));
             } else if speculates && at + 1 == certain {
                 past = Some(certainly(node));
             }
         }
         missed.check()?;
-        changes.extend(translations.into_iter().filter_map(|(_, t)| t).flat_map(|t| t.dropped));
+        let mut changes = Vec::from_iter(upgrades.iter().flat_map(|(_, upgrade)| upgrade.changes()));
         changes.sort_unstable();
         changes.dedup();
         Ok((changes, past))

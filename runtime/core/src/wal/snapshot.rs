@@ -40,6 +40,18 @@ impl Snapshot {
         disk: &mut D,
         image: impl FnOnce(&mut dyn FnMut(&[u8])),
     ) -> Result<u64, DiskError> {
+        self.try_write(disk, |put| {
+            image(put);
+            Ok(())
+        })
+    }
+
+    /// Like [`Snapshot::write`], for an `image` that may fail.
+    pub fn try_write<D: Disk>(
+        &self,
+        disk: &mut D,
+        image: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<(), DiskError>,
+    ) -> Result<u64, DiskError> {
         let written = self.write_file(disk, image);
         // The partial file may be what filled the disk.
         let length = written.inspect_err(|_| drop(disk.remove(TEMPORARY)))?;
@@ -61,7 +73,7 @@ impl Snapshot {
     fn write_file<D: Disk>(
         &self,
         disk: &mut D,
-        image: impl FnOnce(&mut dyn FnMut(&[u8])),
+        image: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<(), DiskError>,
     ) -> Result<u64, DiskError> {
         let Snapshot { identity, last, tick, .. } = self;
         let header = |sum: &Sum| format::snapshot_header(identity, *last, *tick, &identity.catalog, sum);
@@ -80,7 +92,7 @@ impl Snapshot {
                     (written, synced) = (disk.sync(TEMPORARY), sum.length);
                 }
             }
-        });
+        })?;
         written?;
         disk.write(TEMPORARY, 0, &header(&sum))?;
         disk.sync(TEMPORARY)?;

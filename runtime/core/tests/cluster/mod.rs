@@ -268,6 +268,7 @@ impl TestCluster {
         let (mut fresh, mut environment) = (self.protocol.node(setup), TestEnvironment::default());
         if let Some((log, ends)) = log {
             let recovered = Recovered {
+                segments: Default::default(),
                 incarnation,
                 replaced: false,
                 snapshot: None,

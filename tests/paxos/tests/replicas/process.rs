@@ -113,7 +113,7 @@ impl Process {
         let wake = Box::new(move |part: Option<u16>| {
             _ = bits.fetch_or(1 << part.map_or(MAIN, usize::from), Relaxed)
         });
-        let setup = ReplicaSetup { protocol, node, slot, boot, turn: 0, wake, bug: run.bug };
+        let setup = ReplicaSetup { protocol, node, slot, boot, turn: 0, wake, spool: None, bug: run.bug };
         let mut process =
             Process { index, replica: MultiPaxos.replica(setup), hosts: vec![], woken, epoch: 0 };
         let (parts, layout) = (process.replica.clone().parts(), Arc::new(Layout::of(&[u32::from(SLOTS); 3])));
