@@ -300,8 +300,10 @@ pub struct SplitSnapshot {
     /// The tags of the durable tables.
     pub tables: &'static [u64],
     /// Passes the snapshots of the state machines to its argument. It holds clones of them.
-    pub machines: Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>,
+    pub machines: WriteOnce,
 }
+
+type WriteOnce = Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>;
 
 /// One instance of a role, or one partition of an instance.
 #[doc(hidden)]

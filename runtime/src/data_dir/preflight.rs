@@ -42,7 +42,7 @@ fn recover(protocol: &dyn Protocol, deployment: &Deployment, index: NodeIndex) -
     };
     let (recovered, samples) = if index.slot().is_some() {
         let unsupported = |why| StoreError::Data(deployment.data_dir.clone(), std::io::Error::other(why));
-        let read = crate::replicas::replication().map_err(unsupported)?.read(recovered, None);
+        let read = crate::replicas::replication().map_err(unsupported)?.read(recovered, None, None);
         let (recovered, notes) = read.map_err(StoreError::Rebuild)?;
         (recovered, Samples::parse(notes.get(ROUTING).map(String::as_str)))
     } else {

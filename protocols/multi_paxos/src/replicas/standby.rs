@@ -195,7 +195,10 @@ impl Standby {
     fn begin(&mut self, header: Header) -> Result<(), RebuildError> {
         // The node that this one will replace is hardly needed any more, and both might not fit into memory.
         if let Some(old) = self.member.state().filter(|old| !Arc::ptr_eq(old, &self.state)) {
-            lock(&old).node.release(&self.member);
+            let old = &mut *lock(&old);
+            old.encoder = None;
+            old.node.catch_up(&self.member, usize::MAX, &mut old.events)?;
+            old.node.release(&self.member);
         }
         let (upgrade, state) = (self.upgrade(&header.catalog)?, &mut *lock(&self.state));
         for (record, entries) in &header.events {
