@@ -20,6 +20,8 @@ mod plan;
 mod read;
 mod relations;
 mod replicas;
+mod spool;
+mod transfer;
 
 #[doc(hidden)]
 pub use agent::Agent;

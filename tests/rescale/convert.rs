@@ -6,6 +6,7 @@ use anabranch::core::node::Protocol;
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
+use anabranch::rescale::{Host, Rescaling, Stopped};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ macro_rules! tests {
     ($($test:ident),*) => { [$((concat!("convert::", stringify!($test)), $test)),*] };
 }
 
-pub const TESTS: [(&str, fn()); 10] = tests![
+pub const TESTS: [(&str, fn()); 11] = tests![
+    rows_pass_between_hosts_in_several_batches,
     totals_are_combined_and_divided,
     copies_of_tables_and_views_are_filled,
     pending_calls_keep_their_ids,
@@ -136,6 +138,37 @@ async fn ask(client: &Client, name: &str, argument: &str) -> String {
     let info = client.request(name).unwrap();
     let reply = client.call(name, &[info.args[0].1.parse(argument, &[]).unwrap()]).await.unwrap();
     info.reply[0].1.print(&reply.columns()[0], &[])
+}
+
+fn rows_pass_between_hosts_in_several_batches() {
+    let site = Site::new();
+    site.file("original", "store", "name = 'd'\nroles.server.instances = 1");
+    site.file("four", "store_scaled", "name = 'd'\nroles.server = { instances = 1, partitions = 4 }");
+    site.serve("original", async |client| {
+        for key in 0..30 {
+            let value = Value::Bytes(vec![key; 200_000].into());
+            client.call("put", &[Value::Int(key.into()), value]).await.unwrap();
+        }
+    });
+    let (home, away) = (site.path("data-original"), site.path("away"));
+    // All rows move to the other host, and then back.
+    for (from, name, target, other) in
+        [("store", "four", &away, &home), ("store_scaled", "original", &home, &away)]
+    {
+        let (protocol, deployment) = site.load(name);
+        let hosts = vec![
+            Host::local(protocol, &deployment, target, None),
+            Host::local(protocol, &deployment, other, Some(Vec::new())),
+        ];
+        let converted = Rescaling::new(protocol, &deployment, from, hosts).run(&Stopped, &|| Ok(()));
+        let rows = converted.unwrap().unwrap().rows;
+        assert_eq!(rows.values().filter_map(|tables| tables.get("rows")).sum::<usize>(), 30, "{rows:?}");
+    }
+    site.serve("original", async |client| {
+        for key in 0..30 {
+            assert_eq!(ask(&client, "has", &key.to_string()).await, "true", "{key}");
+        }
+    });
 }
 
 fn totals_are_combined_and_divided() {

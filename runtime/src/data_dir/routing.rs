@@ -297,12 +297,16 @@ impl Sampler {
         }
     }
 
+    /// Whether more rows would be examined in this period.
+    pub(crate) fn needs_samples(&self) -> bool {
+        self.sources.iter().any(|source| source.tries > 0)
+    }
+
     /// Samples whole WAL entries.
     #[cold]
     pub(crate) fn examine_entries(&mut self, entries: &[u8]) {
         let mut input = Reader::new(entries);
-        let needs_samples = |sampler: &Sampler| sampler.sources.iter().any(|source| source.tries > 0);
-        while let Some((tag, operation)) = read_log(&mut input).ok().filter(|_| needs_samples(self)) {
+        while let Some((tag, operation)) = read_log(&mut input).ok().filter(|_| self.needs_samples()) {
             let Some(relation) = self.logged.iter().find(|relation| u64::from(relation.tag) == tag) else {
                 return;
             };

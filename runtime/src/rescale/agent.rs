@@ -1,7 +1,7 @@
 //! The agent: carries out the steps of a rescale in one `data_dir`.
 //!
-//! Between reading and importing, rows are only in memory. After a crash they are read again, which is safe because no
-//! node can start while the directory `rescaling` exists.
+//! Between export and import, rows are only in the spool. After a crash they are read again, which is safe because no
+//! node can start while the directory `rescaling` exists. An agent has at most one node's state in memory.
 
 use super::directories::{Directories, remove, sync};
 use super::error::{RescaleError, Result, refused, storage_error};
@@ -9,21 +9,24 @@ use super::export::{Chunk, export};
 use super::import::Target;
 use super::journal::{Journal, Phase};
 use super::plan::{Plan, positions};
-use super::read::{self, Inventory, OldNode};
+use super::read::{self, Inventory, OldNode, Origin};
 use super::replicas::{self, OldReplica, directories_of, logical, split};
+use super::spool::{Block, SPOOL, Spool};
+use super::transfer::{Chunks, Input, Piece, Transfer, by_target};
 use super::{drain, in_parallel};
 use crate::data_dir::{self, FOUNDERS, RESCALING};
 use crate::deploy::Deployment;
 use crate::wal::Unlocked;
 use anabranch_core::node::Protocol;
-use anabranch_core::wal::{self, Catalog, Contents};
+use anabranch_core::wal::{self, Catalog};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How many nodes are converted at once. Each waits for fsyncs much of the time.
+/// How many nodes are converted at once, if their rows only stream through. Each waits for fsyncs much of the time.
 const THREADS: usize = 4;
 /// How long an agent waits for the agent of an interrupted command to finish its step.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -48,18 +51,23 @@ pub(super) enum Step {
         tails: BTreeMap<String, Vec<u8>>,
         is_stopped: bool,
     },
-    /// Converts the rows of these nodes and recovers from them, without writing.
+    /// Converts the rows of these nodes and recovers from them. Writes only a spool.
     Check(Plan, Vec<String>),
     /// Starts the journal with this id, and keeps nodes from starting.
     Freeze(String),
     /// Waits until these tables of these nodes are empty.
     Drain(Vec<(String, Vec<String>)>),
-    /// Converts the rows of the nodes `old`, and returns the chunks that are not for the nodes `new`.
+    /// Converts and spools the rows of the nodes `old`, for this host's nodes `new` and those `elsewhere`.
     Export {
         plan: Plan,
         old: Vec<String>,
         new: Vec<String>,
+        elsewhere: Vec<String>,
     },
+    /// Returns the next pieces for other hosts, or none at the end.
+    Send,
+    /// Spools pieces from another host.
+    Receive,
     /// Stages the data directories of the nodes and replicas `new`, which replace the directories `old`.
     Import {
         plan: Plan,
@@ -104,27 +112,22 @@ pub struct Agent<'a> {
     deployment: &'a Deployment,
     data_dir: PathBuf,
     lock: Option<File>,
-    old: Vec<(OldNode, Contents)>,
-    chunks: Vec<Chunk>,
+    old: Vec<(OldNode, Origin)>,
+    transfer: Option<Transfer>,
 }
 
 impl<'a> Agent<'a> {
     /// An agent for the new program and deployment.
     pub fn new(protocol: &'a dyn Protocol, deployment: &'a Deployment, data_dir: &Path) -> Agent<'a> {
-        Agent {
-            protocol,
-            deployment,
-            data_dir: data_dir.into(),
-            lock: None,
-            old: Vec::new(),
-            chunks: Vec::new(),
-        }
+        Agent { protocol, deployment, data_dir: data_dir.into(), lock: None, old: Vec::new(), transfer: None }
     }
 
-    /// Carries out a step. `chunks` are for the new nodes of this host, and the returned ones for other hosts.
-    pub(super) fn run(&mut self, step: Step, chunks: Vec<Chunk>) -> Result<(Report, Vec<Chunk>)> {
+    /// Carries out a step. `pieces` are for the new nodes of this host, and the returned ones for other hosts.
+    pub(super) fn run(&mut self, step: Step, pieces: Vec<Piece>) -> Result<(Report, Vec<Piece>)> {
         self.lock()?;
-        self.chunks.extend(chunks);
+        // A step that fails or has no use for the spool frees it, so that an undo finds room on a full disk.
+        let transfer = self.transfer.take();
+        let transfer = || transfer.map_or_else(|| refused("the exported rows are gone".into()), Ok);
         let (protocol, deployment, mut report) = (self.protocol, self.deployment, Report::default());
         let directories = Directories { deployment, data_dir: &self.data_dir };
         match step {
@@ -133,44 +136,47 @@ impl<'a> Agent<'a> {
             Step::ReadReplicas { from, replicas, is_stopped } => {
                 let hear =
                     |replica: String| replicas::read_replica(&directories, (&from, &replica), is_stopped);
-                report.old_replicas = in_parallel(THREADS, replicas, hear)?;
+                report.old_replicas = replicas.into_iter().map(hear).collect::<Result<_>>()?;
             }
-            Step::Read { from, mut nodes, tails, is_stopped } => {
-                nodes.extend(tails.keys().cloned());
-                let read = |node: String| {
-                    read::read(
-                        protocol,
-                        &directories,
-                        (&from, &node, tails.get(&node).map(|it| &it[..])),
-                        is_stopped,
-                    )
-                };
-                self.old = in_parallel(THREADS, nodes, read)?;
+            Step::Read { from, nodes, tails, is_stopped } => {
+                let replicas = tails.into_iter().map(|(name, tail)| (name, Some(tail)));
+                let all = nodes.into_iter().map(|name| (name, None)).chain(replicas);
+                let origins = all.map(|(name, tail)| Origin { from: from.clone(), name, tail, is_stopped });
+                self.old = in_bounded_memory(
+                    origins.collect(),
+                    |origin: &Origin| self.is_loaded(origin),
+                    |origin| Ok((read::describe(protocol, &directories, &origin)?, origin)),
+                )?;
                 report.nodes = self.old.iter().map(|(node, _)| node.clone()).collect();
             }
             Step::Check(plan, nodes) => {
-                for old in
-                    std::mem::take(&mut self.old).into_iter().filter(|(old, _)| nodes.contains(&old.node))
-                {
-                    let chunks = export(protocol, deployment, &plan, &old)?;
-                    drop(old);
-                    for (node, chunks) in by_target(chunks) {
-                        let target = self.target(&node);
-                        target.try_out(target.assemble(&plan, chunks)?)?;
+                for old in self.old.iter().filter(|(old, _)| nodes.contains(&old.node)) {
+                    let spool = Spool::create(&self.data_dir)?;
+                    let chunks = Chunks::from_iter(self.export(&plan, old, &spool)?);
+                    for (node, inputs) in by_target(&chunks) {
+                        let target = self.target(node, &spool);
+                        target.recover(target.assemble(&plan, inputs)?.state)?;
                     }
                 }
             }
             Step::Drain(nodes) => drain::wait(&self.data_dir, &nodes)?,
-            Step::Export { plan, old, new } => {
-                let mut sources = std::mem::take(&mut self.old);
-                sources.retain(|(node, _)| old.contains(&node.node));
-                let exported =
-                    in_parallel(THREADS, sources, |old| export(protocol, deployment, &plan, &old))?;
-                let (own, foreign) = exported.into_iter().flatten().partition(|c| new.contains(&c.target));
-                self.chunks = own;
-                return Ok((report, foreign));
+            Step::Export { plan, old, new, elsewhere } => {
+                let spool = Spool::create(&self.data_dir)?;
+                let exported = in_bounded_memory(
+                    Vec::from_iter(self.old.iter().filter(|(node, _)| old.contains(&node.node))),
+                    |old| self.is_loaded(&old.1),
+                    |old| self.export(&plan, old, &spool),
+                )?;
+                self.transfer = Some(Transfer::new(spool, exported.into_iter().flatten(), &new, &elsewhere)?);
             }
-            Step::Import { plan, old, new } => report = self.import(&plan, old, new)?,
+            Step::Send | Step::Receive => {
+                let mut transfer = transfer()?;
+                transfer.receive(pieces)?;
+                let batch = if matches!(step, Step::Send) { transfer.send()? } else { Vec::new() };
+                self.transfer = Some(transfer);
+                return Ok((report, batch));
+            }
+            Step::Import { plan, old, new } => report = self.import(&plan, transfer()?, old, new)?,
             other => self.advance(other).map_err(|error| match error.downcast() {
                 Ok(known) => *known,
                 Err(error) => storage_error(self.data_dir.display())(error),
@@ -194,13 +200,38 @@ impl<'a> Agent<'a> {
                 std::thread::sleep(Duration::from_millis(20));
             }
             self.lock = Some(dir);
+            // It is left over if an agent was killed while it created the spool.
+            _ = fs::remove_file(self.data_dir.join(SPOOL));
+            // One process may have an agent, with a lock and a spool, for each of a thousand volumes.
+            crate::start::raise_file_limit();
         }
         Ok(())
     }
 
-    fn target(&self, node: &str) -> Target<'a> {
+    /// Whether reading an old node holds its whole state in memory.
+    fn is_loaded(&self, origin: &Origin) -> bool {
+        origin.tail.is_some() || self.deployment.storage.is_some()
+    }
+
+    fn export(
+        &self,
+        plan: &Plan,
+        old: &(OldNode, Origin),
+        spool: &Spool,
+    ) -> Result<Vec<(Chunk, Vec<Block>)>> {
+        let (node, origin) = old;
+        if !plan.routes.contains_key(&node.node) {
+            return Ok(Vec::new());
+        }
+        let directories = Directories { deployment: self.deployment, data_dir: &self.data_dir };
+        read::read(self.protocol, &directories, origin, |_, contents| {
+            export(self.protocol, self.deployment, plan, (node, contents), spool)
+        })
+    }
+
+    fn target(&self, node: &str, spool: &Arc<Spool>) -> Target<'a> {
         let position = self.deployment.find_node(node).expect("the plan names nodes of the new deployment");
-        Target { protocol: self.protocol, deployment: self.deployment, position }
+        Target { protocol: self.protocol, deployment: self.deployment, position, spool: spool.clone() }
     }
 
     fn state(&self) -> Result<Report> {
@@ -219,18 +250,25 @@ impl<'a> Agent<'a> {
         Ok(Report { journal, started, ..Report::default() })
     }
 
-    fn import(&mut self, plan: &Plan, mut old: Vec<String>, new: Vec<String>) -> Result<Report> {
+    fn import(
+        &self,
+        plan: &Plan,
+        transfer: Transfer,
+        mut old: Vec<String>,
+        new: Vec<String>,
+    ) -> Result<Report> {
         let directories = Directories { deployment: self.deployment, data_dir: &self.data_dir };
-        let (mut report, mut chunks) = (Report::default(), by_target(std::mem::take(&mut self.chunks)));
+        let (mut report, mut chunks) = (Report::default(), by_target(&transfer.own));
+        let target = |node: &str| self.target(node, &transfer.spool);
         // Only the host of a group's first replica counts its rows.
         let is_first = |node: &str| {
-            let first = self.target(node).founders().iter().next();
+            let first = target(node).founders().iter().next();
             first.is_none_or(|slot| new.iter().any(|name| split(name) == Some((node, slot))))
         };
         for (node, chunks) in chunks.iter().filter(|(node, _)| is_first(node)) {
-            let role = &self.deployment.roles[usize::from(self.target(node).position.role)].name;
+            let role = &self.deployment.roles[usize::from(target(node).position.role)].name;
             *report.moved.entry(role.clone()).or_default() +=
-                chunks.iter().map(|chunk| chunk.moved).sum::<usize>();
+                chunks.iter().map(|(chunk, _)| chunk.moved).sum::<usize>();
         }
         let Some(mut journal) = Journal::read(&self.data_dir)? else {
             return refused("the journal is gone".into());
@@ -240,11 +278,13 @@ impl<'a> Agent<'a> {
         // A node that has left gets no data directory, and is listed so that it must be replaced before it rejoins.
         let members = Vec::from_iter(new.iter().filter(|name| plan.targets.contains_key(logical(name))));
         let nodes = BTreeSet::from_iter(members.iter().map(|name| logical(name)));
-        let work = nodes.into_iter().map(|node| (node, chunks.remove(node).unwrap_or_default())).collect();
+        let work =
+            Vec::from_iter(nodes.into_iter().map(|node| (node, chunks.remove(node).unwrap_or_default())));
         let replicas = Vec::from_iter(members.iter().filter_map(|name| Some((name, split(name)?))));
-        let written = in_parallel(THREADS, work, |(node, chunks): (&str, Vec<Chunk>)| {
-            let target = self.target(node);
-            let mut image = target.assemble(plan, chunks)?;
+        let builds_node = |(node, inputs): &(&str, Vec<Input<'_>>)| target(node).builds_node(inputs);
+        let written = in_bounded_memory(work, builds_node, |(node, inputs)| {
+            let target = target(node);
+            let mut image = target.assemble(plan, inputs)?;
             let rows = std::mem::take(&mut image.rows);
             let here = replicas.iter().filter_map(|&(_, (of, slot))| (of == node).then_some(slot));
             target.write(image, &directories, plan, here.collect())?;
@@ -264,7 +304,7 @@ impl<'a> Agent<'a> {
             .collect();
         journal.listed.extend(new.iter().map(|node| format!("{node} {}", plan.incarnation)));
         for (replica, (node, _)) in &replicas {
-            journal.listed.push(format!("{replica}.{FOUNDERS} {}", self.target(node).founders().0));
+            journal.listed.push(format!("{replica}.{FOUNDERS} {}", target(node).founders().0));
         }
         (journal.old, journal.new) = (old, members.iter().flat_map(|name| directories_of(name)).collect());
         (journal.incarnation, journal.membership) = (plan.incarnation, plan.membership.clone());
@@ -336,8 +376,17 @@ impl<'a> Agent<'a> {
     }
 }
 
-fn by_target(chunks: Vec<Chunk>) -> BTreeMap<String, Vec<Chunk>> {
-    let mut grouped: BTreeMap<String, Vec<Chunk>> = BTreeMap::new();
-    chunks.into_iter().for_each(|chunk| grouped.entry(chunk.target.clone()).or_default().push(chunk));
-    grouped
+/// Applies `work` to all items: in parallel to those that need only buffers, and then to each of those for which it
+/// holds a node's state.
+fn in_bounded_memory<T: Send, R: Send>(
+    items: Vec<T>,
+    holds_state: impl Fn(&T) -> bool,
+    work: impl Fn(T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    let (large, small): (Vec<T>, Vec<T>) = items.into_iter().partition(holds_state);
+    let mut results = in_parallel(THREADS, small, &work)?;
+    for item in large {
+        results.push(work(item)?);
+    }
+    Ok(results)
 }

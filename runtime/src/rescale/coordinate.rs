@@ -5,14 +5,14 @@
 
 use super::agent::{Agent, Report, Step};
 use super::error::{RescaleError, Result, SupervisorError, refused};
-use super::export::Chunk;
 use super::in_parallel;
 use super::journal::{Journal, Phase};
 use super::link::Link;
 use super::members::Members;
 use super::plan::{Plan, Planner};
 use super::read::OldNode;
-use super::replicas::{self, directories_of, logical, split};
+use super::replicas::{self, directories_of, split};
+use super::transfer::{self, Piece};
 use crate::deploy::Deployment;
 use anabranch_core::data::StableHasher;
 use anabranch_core::link::hello::layout_hash;
@@ -21,6 +21,9 @@ use anabranch_core::replica::letter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+
+/// How many hosts send rows at once. The coordinator holds a batch of each.
+const SENDERS: usize = 8;
 
 /// The processes of a deployment. Each method may be called again after an interruption.
 pub trait Service {
@@ -88,11 +91,11 @@ impl<'a> Host<'a> {
         Host { new, agent: Access::Remote(link, data_dir) }
     }
 
-    fn run(&self, step: Step, chunks: Vec<Chunk>) -> Result<(Report, Vec<Chunk>)> {
+    fn run(&self, step: Step, pieces: Vec<Piece>) -> Result<(Report, Vec<Piece>)> {
         match &self.agent {
-            Access::Local(agent) => agent.lock().expect("a panic ends the rescale").run(step, chunks),
+            Access::Local(agent) => agent.lock().expect("a panic ends the rescale").run(step, pieces),
             Access::Remote(link, data_dir) => {
-                link.lock().expect("a panic ends the rescale").run(data_dir, step, chunks)
+                link.lock().expect("a panic ends the rescale").run(data_dir, step, pieces)
             }
         }
     }
@@ -175,10 +178,12 @@ impl<'a> Rescaling<'a> {
         )
     }
 
-    /// Runs a step on all hosts at once.
+    /// Runs a step on all hosts at once. Agents in this process take turns, since each may hold a node's state.
     fn each(&self, step: impl Fn(usize) -> Step + Sync) -> Result<Vec<Report>> {
         let hosts = Vec::from_iter(self.hosts.iter().enumerate());
-        in_parallel(usize::MAX, hosts, |(index, host)| Ok(host.run(step(index), Vec::new())?.0))
+        let is_local = self.hosts.iter().any(|host| matches!(host.agent, Access::Local(_)));
+        let threads = if is_local { 1 } else { usize::MAX };
+        in_parallel(threads, hosts, |(index, host)| Ok(host.run(step(index), Vec::new())?.0))
     }
 
     /// The hosts' journals of this rescale, and a new node that has started. Fails if another rescale is unfinished.
@@ -278,37 +283,24 @@ impl<'a> Rescaling<'a> {
         service.stop_old().map_err(RescaleError::Supervisor)?;
         service.announce("exporting");
         let Survey { plan, found, sources } = self.survey(true)?;
-        let hosts = Vec::from_iter(self.hosts.iter().zip(sources));
-        let exported = in_parallel(usize::MAX, hosts, |(host, old)| {
-            host.run(Step::Export { plan: plan.clone(), old, new: host.new.clone() }, Vec::new())
+        self.each(|host| {
+            let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != host);
+            Step::Export {
+                plan: plan.clone(),
+                old: sources[host].clone(),
+                new: self.hosts[host].new.clone(),
+                elsewhere: others.flat_map(|(_, other)| other.new.clone()).collect(),
+            }
         })?;
         service.announce("importing");
-        let mut chunks = Vec::from_iter(exported.into_iter().flat_map(|(_, chunks)| chunks));
-        // The last host with a replica of a node takes its chunks, and the others get copies.
-        let has = |host: &Host<'_>, chunk: &Chunk| host.new.iter().any(|name| logical(name) == chunk.target);
-        let mut later = self.hosts.iter();
-        let mut share = |host: &Host<'_>| {
-            later.next();
-            let mut share = Vec::new();
-            for chunk in std::mem::take(&mut chunks) {
-                if !has(host, &chunk) {
-                    chunks.push(chunk);
-                    continue;
-                }
-                chunks.extend(later.clone().any(|other| has(other, &chunk)).then(|| chunk.clone()));
-                share.push(chunk);
-            }
-            share
-        };
-        let hosts = Vec::from_iter(self.hosts.iter().zip(found).map(|(host, old)| (host, old, share(host))));
-        if let Some(chunk) = chunks.first() {
-            return refused(format!("{} is on no host", chunk.target));
-        }
-        let imported = in_parallel(usize::MAX, hosts, |(host, old, chunks)| {
-            host.run(Step::Import { plan: plan.clone(), old, new: host.new.clone() }, chunks)
+        in_parallel(SENDERS, Vec::from_iter(0..self.hosts.len()), |host| self.forward(host))?;
+        let imported = self.each(|host| Step::Import {
+            plan: plan.clone(),
+            old: found[host].clone(),
+            new: self.hosts[host].new.clone(),
         })?;
         let mut converted = Converted::default();
-        for (report, _) in imported {
+        for report in imported {
             converted.rows.extend(report.rows);
             report
                 .moved
@@ -316,6 +308,24 @@ impl<'a> Rescaling<'a> {
                 .for_each(|(role, moved)| *converted.moved.entry(role).or_default() += moved);
         }
         Ok(converted)
+    }
+
+    /// Passes the rows that `sender` has exported to the other hosts that need them, one batch at a time.
+    fn forward(&self, sender: usize) -> Result<()> {
+        let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != sender);
+        let others = Vec::from_iter(others.map(|(_, host)| (host, transfer::nodes(&host.new))));
+        loop {
+            let (_, batch) = self.hosts[sender].run(Step::Send, Vec::new())?;
+            if batch.is_empty() {
+                return Ok(());
+            }
+            for (host, nodes) in &others {
+                let share = Vec::from_iter(batch.iter().filter(|piece| piece.chunk.is_for(nodes)).cloned());
+                if !share.is_empty() {
+                    host.run(Step::Receive, share)?;
+                }
+            }
+        }
     }
 
     /// Has the hosts read their data directories, and makes the plan.

@@ -245,8 +245,14 @@ fn replace_files(from: &mut Box<dyn Disk>, to: &mut Box<dyn Disk>) -> Result<()>
     names.retain(|name| name != LOCK && name != wal::in_use::FILE && !name.ends_with(".tmp"));
     for name in &names {
         to.create(name)?;
-        for (index, block) in from.read(name)?.chunks(BLOCK).enumerate() {
-            to.write(name, (index * BLOCK) as u64, block)?;
+        let (source, mut at) = (from.source(name)?, 0);
+        while at < source.length() {
+            let block = source.read(at, BLOCK)?;
+            if block.is_empty() {
+                return Err(format!("`{name}` was truncated while it was being copied").into());
+            }
+            to.write(name, at, &block)?;
+            at += block.len() as u64;
             to.sync(name)?;
         }
     }

@@ -4,26 +4,41 @@ use super::error::{RescaleError, Result, refused};
 use super::plan::{Plan, Route, Section};
 use super::read::OldNode;
 use super::relations::InitialValues;
+use super::spool::{Block, Spool, Streams};
 use crate::deploy::Deployment;
 use anabranch_core::data::Schema;
 use anabranch_core::node::{NodePosition, Protocol, RowRoute, TableRouting, partition_of};
 use anabranch_core::value::Value;
-use anabranch_core::wal::{Catalog, Contents, RebuildError, RowConversion};
-use anabranch_core::wire::{Reader, WireError};
+use anabranch_core::wal::{Catalog, Contents, RebuildError, Row, RowConversion};
+use anabranch_core::wire::{Reader, WireError, put_varint};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// WAL entries from one old node for one section of a new node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// Describes the WAL entries from one old node for one section of some new nodes. The entries are in a spool.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Chunk {
-    pub target: String,
+    source: String,
+    /// The new nodes, each of which gets all entries.
+    pub targets: Vec<String>,
     pub section: Section,
     pub rows: usize,
     /// The rows that have changed their partition.
     pub moved: usize,
-    /// Sent after the JSON of a message.
-    #[serde(skip)]
-    pub bytes: Vec<u8>,
+}
+
+impl Chunk {
+    pub fn is_for(&self, nodes: &BTreeSet<&str>) -> bool {
+        self.targets.iter().any(|target| nodes.contains(target.as_str()))
+    }
+}
+
+/// Why the rows of an old node cannot be exported.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Rows(#[from] RebuildError),
+    #[error(transparent)]
+    Spool(#[from] RescaleError),
 }
 
 /// A route, ready to convert rows.
@@ -34,21 +49,23 @@ struct Lane<'a> {
     by_key: Option<(RowRoute, Vec<Schema>)>,
 }
 
-/// The chunks of an old node.
+/// Spools the chunks of an old node. Each has at least one block.
 pub(super) fn export(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     plan: &Plan,
-    (node, contents): &(OldNode, Contents),
-) -> Result<Vec<Chunk>> {
-    let unreadable = |error: WireError| RescaleError::Rebuild(node.node.clone(), error.into());
+    (node, contents): (&OldNode, &Contents),
+    spool: &Spool,
+) -> Result<Vec<(Chunk, Vec<Block>)>> {
     let names = Vec::from_iter(contents.catalog.relation_names());
     let initial = InitialValues::of(protocol, deployment, node.name.instance);
     let mut lanes: Vec<Vec<Lane<'_>>> = names.iter().map(|_| Vec::new()).collect();
     let mut chunks = Chunks { deployment, node, all: Vec::new(), index: BTreeMap::new() };
     for route in plan.routes.get(&node.node).into_iter().flatten() {
         // A total without a row still counts.
-        route.partitions.iter().flatten().for_each(|&partition| _ = chunks.slot(route, partition));
+        if matches!(route.section, Section::Total(..)) {
+            route.partitions.iter().flatten().for_each(|&partition| _ = chunks.slot(route, vec![partition]));
+        }
         let Some(relation) = names.iter().position(|name| *name == route.relation) else { continue };
         let lane = lane(protocol, &initial, &contents.catalog, route)
             .map_err(|problems| RescaleError::Rebuild(node.node.clone(), RebuildError::Changed(problems)))?;
@@ -63,25 +80,49 @@ pub(super) fn export(
         lanes[relation].push(lane);
     }
 
-    // The chunk of each partition, for each lane.
+    // For each lane, the chunk of each partition. Partitions that get the same rows share one.
     let mut slots = |lane: &Lane<'_>| {
-        let all = Vec::from_iter(0..deployment.roles[usize::from(lane.route.role)].partitions);
-        Vec::from_iter(
-            lane.route.partitions.as_ref().unwrap_or(&all).iter().map(|&p| chunks.slot(lane.route, p)),
-        )
+        let route = lane.route;
+        let all = || Vec::from_iter(0..deployment.roles[usize::from(route.role)].partitions);
+        let partitions = route.partitions.clone().unwrap_or_else(all);
+        if lane.by_key.is_none() && !matches!(route.section, Section::Total(..)) {
+            return vec![chunks.slot(route, partitions)];
+        }
+        Vec::from_iter(partitions.into_iter().map(|partition| chunks.slot(route, vec![partition])))
     };
     let slots: Vec<Vec<Vec<usize>>> =
         lanes.iter().map(|lanes| lanes.iter().map(&mut slots).collect()).collect();
     let (mut chunks, mut entry, own) = (chunks.all, Vec::new(), node.name.partition.unwrap_or(0));
-    let mut put = |relation: usize, row: &[u8]| {
+    let mut streams = Streams::new(spool, chunks.len());
+    let put = |relation: usize, row: Row<'_>| -> std::result::Result<(), Failure> {
         for (lane, slots) in lanes[relation].iter().zip(&slots[relation]) {
             entry.clear();
-            let start = lane.conversion.convert(row, &mut entry)?;
+            let whole = match row {
+                Row::Whole(whole) => whole,
+                Row::Image { next, length, at, bytes } => {
+                    if at == 0 {
+                        // Converting an empty snapshot gives the new tag.
+                        let start =
+                            lane.conversion.convert(&[0, 0], &mut entry).map_err(RebuildError::from)?;
+                        entry.truncate(start);
+                        put_varint(next, &mut entry);
+                        put_varint(length, &mut entry);
+                    }
+                    for &slot in slots {
+                        streams.put_part(slot, &entry)?;
+                        streams.put_part(slot, bytes)?;
+                        chunks[slot].rows += usize::from(at == 0);
+                    }
+                    continue;
+                }
+            };
+            let start = lane.conversion.convert(whole, &mut entry).map_err(RebuildError::from)?;
             let mut receivers = &slots[..];
             if let Some((route, columns)) = &lane.by_key {
-                let partitions = deployment.roles[usize::from(lane.route.role)].partitions;
-                let partition =
-                    if partitions > 1 { partition(*route, columns, &entry[start..], partitions)? } else { 0 };
+                let partition = match deployment.roles[usize::from(lane.route.role)].partitions {
+                    1 => 0,
+                    all => partition(*route, columns, &entry[start..], all).map_err(RebuildError::from)?,
+                };
                 // A shard that was cloned with foreign rows has only outdated versions of them.
                 let at = match &lane.route.partitions {
                     Some(clones) => clones.iter().position(|clone| *clone == partition),
@@ -92,21 +133,23 @@ pub(super) fn export(
                 chunks[receivers[0]].moved += usize::from(partition != own);
             }
             for &slot in receivers {
-                chunks[slot].bytes.extend_from_slice(&entry);
+                streams.put(slot, &entry)?;
                 chunks[slot].rows += 1;
             }
         }
         Ok(())
     };
-    let mut rest = Vec::from_iter(contents.relations.iter().map(|rows| rows.iter()));
-    for &relation in &contents.order {
-        put(relation, rest[relation].next().expect("a row for each position")).map_err(unreadable)?;
+    contents.for_each(put).map_err(|failure| match failure {
+        Failure::Rows(error) => RescaleError::Rebuild(node.node.clone(), error),
+        Failure::Spool(error) => error,
+    })?;
+    let mut exported = Vec::from_iter(chunks.into_iter().zip(streams.finish()?));
+    exported.retain(|(chunk, _)| chunk.rows > 0 || matches!(chunk.section, Section::Total(..)));
+    // Other hosts learn of a chunk only by its blocks.
+    for (_, blocks) in exported.iter_mut().filter(|(_, blocks)| blocks.is_empty()) {
+        blocks.push(spool.append(&[], true)?);
     }
-    for (relation, mut rows) in rest.into_iter().enumerate() {
-        rows.try_for_each(|row| put(relation, row)).map_err(unreadable)?;
-    }
-    chunks.retain(|chunk| chunk.rows > 0 || matches!(chunk.section, Section::Total(..)));
-    Ok(chunks)
+    Ok(exported)
 }
 
 fn lane<'a>(
@@ -155,16 +198,18 @@ struct Chunks<'a> {
     deployment: &'a Deployment,
     node: &'a OldNode,
     all: Vec<Chunk>,
-    index: BTreeMap<(NodePosition, Section), usize>,
+    index: BTreeMap<(u16, Vec<u32>, Section), usize>,
 }
 
 impl Chunks<'_> {
-    /// The index of the chunk that a route fills for a partition.
-    fn slot(&mut self, route: &Route, partition: u32) -> usize {
-        let position = NodePosition { role: route.role, instance: self.node.name.instance, partition };
-        *self.index.entry((position, route.section.clone())).or_insert_with(|| {
-            let (target, section) = (self.deployment.node_name(position), route.section.clone());
-            self.all.push(Chunk { target, section, rows: 0, moved: 0, bytes: Vec::new() });
+    /// The index of the chunk that a route fills for these partitions.
+    fn slot(&mut self, route: &Route, partitions: Vec<u32>) -> usize {
+        let (role, instance) = (route.role, self.node.name.instance);
+        let name = |&partition: &u32| self.deployment.node_name(NodePosition { role, instance, partition });
+        let targets = partitions.iter().map(name).collect();
+        *self.index.entry((role, partitions, route.section.clone())).or_insert_with(|| {
+            let (source, section) = (self.node.node.clone(), route.section.clone());
+            self.all.push(Chunk { source, targets, section, rows: 0, moved: 0 });
             self.all.len() - 1
         })
     }

@@ -2,38 +2,49 @@
 
 use super::directories::Directories;
 use super::error::{RescaleError, Result, foreign_rows, refused, storage_error};
-use super::export::Chunk;
 use super::plan::{Plan, Section};
 use super::relations::{InitialValues, empty_node};
 use super::replicas::replication;
+use super::spool::{Block, Keys, Spool, Streams};
+use super::transfer::Input;
 use crate::data_dir::{self, PROGRAM, Program, ROUTING, Sampler, VERSION};
 use crate::deploy::Deployment;
 use crate::wal::{FsDisk, write_note};
 use anabranch_core::code::{PUT, items, log, read_log};
-use anabranch_core::disk::Disk;
-use anabranch_core::node::{LoggedInfo, NodePosition, Protocol, TableRouting, partition_of};
-use anabranch_core::replica::{Notes, PARTS, Seed, Slots};
+use anabranch_core::disk::{Disk, DiskError};
+use anabranch_core::node::{LoggedInfo, Node, NodePosition, Protocol, TableRouting, partition_of};
+use anabranch_core::replica::{Notes, PARTS, PROPOSER, Seed, Slots};
 use anabranch_core::value::Value;
 use anabranch_core::wal::{Catalog, Identity, Log, LogOptions, claim};
 use anabranch_core::wire::{Reader, WireError};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The fewest rows of a view that are listed at a time.
+const PAGE: usize = 1 << 14;
 
 /// A new node.
 pub(super) struct Target<'a> {
     pub protocol: &'a dyn Protocol,
     pub deployment: &'a Deployment,
     pub position: NodePosition,
+    pub spool: Arc<Spool>,
 }
 
 /// The durable state of a new node.
-#[derive(Default)]
 pub(super) struct Image {
-    /// The pieces of a snapshot.
-    pieces: Vec<Vec<u8>>,
+    pub state: State,
     /// The text of its routing samples.
     samples: Option<String>,
     /// The number of rows of each table.
     pub rows: BTreeMap<String, usize>,
+}
+
+/// The entries of a snapshot.
+pub(super) struct State {
+    blocks: Vec<Block>,
+    /// A node that has restored the blocks, and then dropped the keys of other shards.
+    pruned: Option<Box<dyn Node>>,
 }
 
 impl Target<'_> {
@@ -50,84 +61,96 @@ impl Target<'_> {
         found.expect("the plan names relations of the new program").clone()
     }
 
-    pub(crate) fn assemble(&self, plan: &Plan, chunks: Vec<Chunk>) -> Result<Image> {
-        let mut sections: BTreeMap<Section, Vec<Chunk>> = BTreeMap::new();
-        chunks.into_iter().for_each(|chunk| sections.entry(chunk.section.clone()).or_default().push(chunk));
-        let mut image = Image::default();
-        for (section, chunks) in sections {
-            let (table, rows) = match section {
+    /// The state machine from which the keys of other shards must be removed.
+    fn machine_to_prune(&self) -> Option<&'static str> {
+        let role = self.position.role;
+        let machine =
+            self.protocol.machines.iter().find(|machine| machine.is_sharded && machine.role == role)?;
+        // A snapshot would omit durable events, but shards that have them are never cloned.
+        let is_pruned =
+            self.deployment.roles[usize::from(role)].partitions > 1 && self.protocol.events.is_empty();
+        is_pruned.then_some(machine.name)
+    }
+
+    /// Whether assembling and writing this node holds a node's state in memory.
+    pub fn builds_node(&self, inputs: &[Input<'_>]) -> bool {
+        self.machine_to_prune().is_some()
+            || !self.founders().is_empty()
+            || inputs.iter().any(|(chunk, _)| matches!(chunk.section, Section::ViewInput(_)))
+    }
+
+    pub(crate) fn assemble(&self, plan: &Plan, inputs: Vec<Input<'_>>) -> Result<Image> {
+        let mut sections: BTreeMap<&Section, Vec<Input<'_>>> = BTreeMap::new();
+        for input @ (chunk, _) in inputs {
+            sections.entry(&chunk.section).or_default().push(input);
+        }
+        let (mut blocks, mut rows) = (Vec::new(), BTreeMap::new());
+        for (section, inputs) in sections {
+            let stored = Vec::from_iter(inputs.iter().flat_map(|&(_, blocks)| blocks).copied());
+            match section {
                 Section::Total(name, function) => {
-                    (name.clone(), Vec::from_iter(self.total(&name, &function, &chunks)?))
-                }
-                Section::ViewInput(copy) => self.view(copy, chunks)?,
-                stored => {
-                    if let Section::Table(name) = stored {
-                        self.check_keys(&name, &chunks)?;
-                        image.rows.insert(name, chunks.iter().map(|chunk| chunk.rows).sum());
+                    let total = self.total(name, function, &inputs)?;
+                    if let Some(row) = &total {
+                        blocks.push(self.spool.append(&self.encode(&self.relation(name), row)?, true)?);
                     }
-                    image.pieces.extend(chunks.into_iter().map(|chunk| chunk.bytes));
-                    continue;
+                    rows.insert(name.clone(), usize::from(total.is_some()));
                 }
-            };
-            image.pieces.push(self.encode(&table, &rows)?);
-            image.rows.insert(table, rows.len());
+                Section::ViewInput(copy) => {
+                    let (table, count, derived) = self.view(*copy, &stored)?;
+                    rows.insert(table, count);
+                    blocks.extend(derived);
+                }
+                Section::Table(name) => {
+                    let count = inputs.iter().map(|(chunk, _)| chunk.rows).sum();
+                    if inputs.len() > 1 {
+                        self.check_keys(name, &stored, count)?;
+                    }
+                    rows.insert(name.clone(), count);
+                    blocks.extend(stored);
+                }
+                Section::Ordered => blocks.extend(stored),
+            }
         }
         let partitions = self.deployment.roles[usize::from(self.position.role)].partitions;
         let mut sampler = Sampler::new(self.protocol, self.position, partitions, &plan.samples);
-        image.pieces.iter().for_each(|piece| sampler.examine_entries(piece));
-        image.samples = sampler.text();
-        let mut machines = self.protocol.machines.iter();
-        // A snapshot would omit durable events, but shards that have them are never cloned.
-        if let Some(machine) =
-            machines.find(|machine| machine.is_sharded && machine.role == self.position.role)
-            && partitions > 1
-            && self.protocol.events.is_empty()
-        {
-            let mut node = empty_node(self.protocol, self.deployment, self.position);
-            node.restore(image.pieces.drain(..).collect()).map_err(|error| self.unreadable(error))?;
+        for block in blocks.iter().filter(|block| block.is_whole) {
+            if sampler.needs_samples() {
+                sampler.examine_entries(&self.spool.load(*block)?);
+            }
+        }
+        let mut pruned = None;
+        if let Some(machine) = self.machine_to_prune() {
+            let mut node = self.restore(&blocks)?;
             if !node.prune_machines() && plan.must_prune {
                 return foreign_rows(&format!(
-                    "the state machine `{}` cannot remove the keys of other shards\n  help: implement `Machine::retain`",
-                    machine.name
+                    "the state machine `{machine}` cannot remove the keys of other shards\n  help: implement `Machine::retain`"
                 ));
             }
-            node.snapshot(&mut |piece| image.pieces.push(piece.to_vec()));
+            pruned = Some(node);
         }
-        image.pieces.retain(|piece| !piece.is_empty());
-        Ok(image)
+        Ok(Image { state: State { blocks, pruned }, samples: sampler.text(), rows })
     }
 
     /// Fails if two old partitions have a row with the same key. Recovery would keep only one of them.
-    fn check_keys(&self, table: &str, chunks: &[Chunk]) -> Result<()> {
-        if chunks.len() < 2 {
+    fn check_keys(&self, table: &str, blocks: &[Block], rows: usize) -> Result<()> {
+        let (relation, mut keys) = (self.relation(table), Keys::new(&self.spool, rows));
+        for block in blocks {
+            let entries = self.spool.load(*block)?;
+            let mut input = Reader::new(&entries);
+            while !input.is_empty() {
+                keys.add(read_key(&relation, &mut input).map_err(|error| self.unreadable(error))?)?;
+            }
+        }
+        if !keys.has_duplicate()? {
             return Ok(());
         }
-        let (relation, rows) = (self.relation(table), chunks.iter().map(|chunk| chunk.rows).sum());
-        let (key, rest) = relation.columns.split_at(relation.key);
-        let mut keys = HashSet::with_capacity(rows);
-        let mut add = |chunk| {
-            let mut input = Reader::new(chunk);
-            while !input.is_empty() {
-                read_log(&mut input)?;
-                let start = input.rest();
-                key.iter().try_for_each(|(_, schema)| schema.skip(&mut input))?;
-                keys.insert(&start[..start.len() - input.rest().len()]);
-                rest.iter().try_for_each(|(_, schema)| schema.skip(&mut input))?;
-            }
-            Ok(())
-        };
-        chunks.iter().try_for_each(|chunk| add(&chunk.bytes[..])).map_err(|error| self.unreadable(error))?;
         let instance =
             format!("{}.{}", self.protocol.roles[usize::from(self.position.role)], self.position.instance);
-        if keys.len() == rows {
-            Ok(())
-        } else {
-            Err(RescaleError::Disagree { table: table.into(), instance })
-        }
+        Err(RescaleError::Disagree { table: table.into(), instance })
     }
 
     /// This partition's row of a variable, from the partial results of all old partitions.
-    fn total(&self, name: &str, function: &str, chunks: &[Chunk]) -> Result<Option<Value>> {
+    fn total(&self, name: &str, function: &str, inputs: &[Input<'_>]) -> Result<Option<Value>> {
         let (relation, role) = (self.relation(name), self.protocol.roles[usize::from(self.position.role)]);
         let [(column, schema)] = &relation.columns[..] else {
             return refused(format!("`{name}` was a total, and has several columns now"));
@@ -136,8 +159,9 @@ impl Target<'_> {
             .get(role, name, column)
             .cloned();
         let mut parts = Vec::new();
-        for chunk in chunks {
-            let mut input = Reader::new(&chunk.bytes);
+        for (chunk, blocks) in inputs {
+            let entry = self.spool.load(blocks[0])?;
+            let mut input = Reader::new(&entry);
             let stored =
                 (chunk.rows > 0).then(|| read_log(&mut input).and_then(|_| schema.decode(&mut input)));
             parts.extend(stored.transpose().map_err(|error| self.unreadable(error))?.or(initial.clone()));
@@ -161,8 +185,9 @@ impl Target<'_> {
         Ok(value.map(|value| Value::tuple([value])))
     }
 
-    /// This partition's rows of a copied view. A node of the view's own role derives them from the stored rows.
-    fn view(&self, copy: usize, chunks: Vec<Chunk>) -> Result<(String, Vec<Value>)> {
+    /// Spools this partition's rows of a copied view, and returns their table and their number too. A node of the
+    /// view's own role derives them from the `stored` rows.
+    fn view(&self, copy: usize, stored: &[Block]) -> Result<(String, usize, Vec<Block>)> {
         let copy = &self.protocol.copies[copy];
         let mut undivided = self.deployment.clone();
         undivided.roles.iter_mut().for_each(|role| role.partitions = 1);
@@ -170,17 +195,9 @@ impl Target<'_> {
         let mut node = empty_node(self.protocol, &undivided, position);
         // A view that no rule reads in full is stored only for tracing.
         node.trace(true);
-        for chunk in chunks {
-            node.replay(&mut Reader::new(&chunk.bytes)).map_err(|error| self.unreadable(error))?;
-        }
+        node.restore(self.spool.snapshot(stored)).map_err(|error| self.unreadable(error))?;
         node.without_log();
         node.begin();
-        let Some(mut rows) = node.rows(copy.source) else {
-            return refused(format!(
-                "the copy of `{}` cannot be filled, because no node lists its rows",
-                copy.source
-            ));
-        };
         let (table, partitions) = (
             copy.source.replace('.', "_"),
             self.deployment.roles[usize::from(self.position.role)].partitions,
@@ -191,40 +208,63 @@ impl Target<'_> {
             .clone()
             .into_iter()
             .find(|info| info.role == self.position.role && info.name == table);
-        match info.map(|info| info.routing).filter(|_| partitions > 1 && !self.protocol.is_sharded) {
+        let routing = info.map(|info| info.routing).filter(|_| partitions > 1 && !self.protocol.is_sharded);
+        let is_own = |row: &&Value| match routing {
             Some(TableRouting::By(route)) => {
-                rows.retain(|row| {
-                    route(row).is_some_and(|by| partition_of(by, partitions) == self.position.partition)
-                });
+                route(row).is_some_and(|by| partition_of(by, partitions) == self.position.partition)
             }
-            Some(TableRouting::Undeclared) if !rows.is_empty() => {
-                return Err(RescaleError::Unrouted { table, node: self.name(), rows: rows.len() });
+            _ => true,
+        };
+        let (relation, mut streams) = (self.relation(&table), Streams::new(&self.spool, 1));
+        let (mut listed, mut rows) = (0, 0);
+        loop {
+            // Pages grow, so that skipping takes linear time in total.
+            let Some(page) = node.some_rows(copy.source, listed, PAGE.max(listed / 16)) else {
+                return refused(format!(
+                    "the copy of `{}` cannot be filled, because no node lists its rows",
+                    copy.source
+                ));
+            };
+            if page.is_empty() {
+                break;
             }
-            _ => {}
+            listed += page.len();
+            for row in page.iter().filter(is_own) {
+                streams.put(0, &self.encode(&relation, row)?)?;
+                rows += 1;
+            }
         }
-        Ok((table, rows))
+        if matches!(routing, Some(TableRouting::Undeclared)) && rows > 0 {
+            return Err(RescaleError::Unrouted { table, node: self.name(), rows });
+        }
+        Ok((table, rows, streams.finish()?.remove(0)))
     }
 
-    fn encode(&self, table: &str, rows: &[Value]) -> Result<Vec<u8>> {
-        let (relation, mut out) = (self.relation(table), Vec::new());
-        for row in rows {
-            log(&mut out, relation.tag.into(), PUT);
-            let values = items(row, relation.columns.len());
-            let values = values
-                .map_or_else(|| refused(format!("`{table}` has other columns than its original")), Ok)?;
-            for ((column, schema), value) in relation.columns.iter().zip(values) {
-                schema
-                    .encode(value, &mut out)
-                    .or_else(|why| refused(format!("`{column}` of `{table}`: {why}")))?;
-            }
+    /// The entry that inserts a row.
+    fn encode(&self, relation: &LoggedInfo, row: &Value) -> Result<Vec<u8>> {
+        let (table, mut out) = (relation.name, Vec::new());
+        log(&mut out, relation.tag.into(), PUT);
+        let values = items(row, relation.columns.len());
+        let values =
+            values.map_or_else(|| refused(format!("`{table}` has other columns than its original")), Ok)?;
+        for ((column, schema), value) in relation.columns.iter().zip(values) {
+            schema
+                .encode(value, &mut out)
+                .or_else(|why| refused(format!("`{column}` of `{table}`: {why}")))?;
         }
         Ok(out)
     }
 
-    /// Fails if a node of the new program could not recover from the image.
-    pub(crate) fn try_out(&self, image: Image) -> Result<()> {
+    fn restore(&self, blocks: &[Block]) -> Result<Box<dyn Node>> {
         let mut node = empty_node(self.protocol, self.deployment, self.position);
-        node.restore(image.pieces.into_iter().collect()).map_err(|error| self.unreadable(error))
+        node.restore(self.spool.snapshot(blocks)).map_err(|error| self.unreadable(error))?;
+        Ok(node)
+    }
+
+    /// A node of the new program with this state. Fails if the node could not recover from it.
+    pub(crate) fn recover(&self, state: State) -> Result<Box<dyn Node>> {
+        let State { blocks, pruned } = state;
+        pruned.map_or_else(|| self.restore(&blocks), Ok)
     }
 
     /// The member slots of its replicas.
@@ -235,23 +275,26 @@ impl Target<'_> {
 
     /// Stages the node's data directory, or else those of its replicas in the member slots `here`.
     pub fn write(&self, image: Image, directories: &Directories<'_>, plan: &Plan, here: Slots) -> Result<()> {
-        let Target { protocol, deployment, position } = *self;
+        let Target { protocol, deployment, position, .. } = *self;
         let (program, incarnation) = (Program::of(protocol, position.role).text(), plan.incarnation);
         let mut notes =
             Notes::from([(VERSION.into(), data_dir::version(protocol)), (PROGRAM.into(), program)]);
         notes.extend(image.samples.map(|text| (ROUTING.into(), text)));
         if here.is_empty() {
             let identity = data_dir::identity(protocol, deployment, position);
-            return stage(
-                directories,
-                &identity,
-                (incarnation, plan.targets[&identity.node]),
-                &notes,
-                &image.pieces,
-            );
+            let State { blocks, pruned } = &image.state;
+            let write = |put: &mut dyn FnMut(&[u8])| match pruned {
+                Some(node) => {
+                    node.snapshot(put);
+                    Ok(())
+                }
+                None => self.spool.copy(blocks, put),
+            };
+            let (start, snapshot) =
+                ((incarnation, plan.targets[&identity.node]), (!blocks.is_empty()).then_some(write));
+            return stage(directories, &identity, start, &notes, snapshot);
         }
-        let mut node = empty_node(protocol, deployment, position);
-        node.restore(image.pieces.into_iter().collect()).map_err(|error| self.unreadable(error))?;
+        let node = self.recover(image.state)?;
         let (replication, catalog) = (replication()?, Catalog::of(protocol, position.role).encode());
         let snapshots =
             replication.seed(Seed { node, catalog, notes, incarnation, founders: self.founders() });
@@ -259,25 +302,36 @@ impl Target<'_> {
         for (slot, role) in here.iter().flat_map(|slot| PARTS.map(|role| (slot, role))) {
             let part = NodePosition { role, instance: slot.into(), partition: 0 };
             let identity = data_dir::identity(replication.protocol(), &parts, part);
-            stage(
-                directories,
-                &identity,
-                (incarnation, false),
-                &Notes::new(),
-                &snapshots[usize::from(role)],
-            )?;
+            let write = |put: &mut dyn FnMut(&[u8])| {
+                snapshots[usize::from(role)](put);
+                Ok(())
+            };
+            let snapshot = (role != PROPOSER).then_some(write);
+            stage(directories, &identity, (incarnation, false), &Notes::new(), snapshot)?;
         }
         Ok(())
     }
 }
 
-/// Writes a data directory with the `pieces` of a snapshot, whose next start exceeds `incarnation`.
-fn stage(
+/// Reads an entry that inserts a row, and returns its encoded key.
+fn read_key<'a>(relation: &LoggedInfo, input: &mut Reader<'a>) -> std::result::Result<&'a [u8], WireError> {
+    let (keys, values) = relation.columns.split_at(relation.key);
+    read_log(input)?;
+    let start = input.rest();
+    keys.iter().try_for_each(|(_, schema)| schema.skip(input))?;
+    let key = &start[..start.len() - input.rest().len()];
+    values.iter().try_for_each(|(_, schema)| schema.skip(input))?;
+    Ok(key)
+}
+
+/// Writes a data directory whose next start exceeds `incarnation`. `image` passes the pieces of its snapshot to a
+/// callback, and is `None` for a node without state.
+pub(super) fn stage(
     directories: &Directories<'_>,
     identity: &Identity,
     (incarnation, is_replaced): (u64, bool),
     notes: &Notes,
-    pieces: &[Vec<u8>],
+    image: Option<impl FnOnce(&mut dyn FnMut(&[u8])) -> std::result::Result<(), DiskError>>,
 ) -> Result<()> {
     let write = || -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(&directories.staged(&identity.node))?);
@@ -285,9 +339,9 @@ fn stage(
         notes.iter().try_for_each(|(name, text)| write_note(&mut disk, name, text))?;
         let (_, mut log) =
             Log::open(disk, identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;
-        if !pieces.is_empty() {
+        if let Some(image) = image {
             let snapshot = log.begin_snapshot(0, 0);
-            snapshot.write(&mut log.beside()?, |put| pieces.iter().for_each(|piece| put(piece)))?;
+            snapshot.try_write(&mut log.beside()?, image)?;
             log.end_snapshot(snapshot);
         }
         Ok(log.close()?)

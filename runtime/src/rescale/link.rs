@@ -1,11 +1,11 @@
 //! Runs agents in another process, over its standard input and output.
 //!
-//! A message is a line of JSON, followed by the bytes of its chunks. Both ends are the same program. The process exits
+//! A message is a line of JSON, followed by the bytes of its pieces. Both ends are the same program. The process exits
 //! when its input ends, after the step that it is in.
 
 use super::agent::{Agent, Report, Step};
 use super::error::{RescaleError, Result};
-use super::export::Chunk;
+use super::transfer::Piece;
 use crate::deploy::Deployment;
 use anabranch_core::node::Protocol;
 use serde::Serialize;
@@ -53,8 +53,8 @@ impl Link {
         &mut self,
         data_dir: &Option<PathBuf>,
         step: Step,
-        chunks: Vec<Chunk>,
-    ) -> Result<(Report, Vec<Chunk>)> {
+        pieces: Vec<Piece>,
+    ) -> Result<(Report, Vec<Piece>)> {
         // An undo begins with this step, and needs nothing that a dead process had in memory.
         if self.is_broken && matches!(step, Step::State) {
             _ = (self.child.kill(), self.child.wait());
@@ -70,11 +70,11 @@ impl Link {
                 }
                 self.has_banner = line.trim_end().ends_with(BANNER);
             }
-            send(self.child.stdin.as_mut().expect("it is piped"), &(data_dir, step), chunks)?;
+            send(self.child.stdin.as_mut().expect("it is piped"), &(data_dir, step), pieces)?;
             receive::<Outcome>(&mut self.output)?.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
         };
         match exchange() {
-            Ok((Ok(report), chunks)) => Ok((report, chunks)),
+            Ok((Ok(report), pieces)) => Ok((report, pieces)),
             Ok((Err((true, why)), _)) => Err(RescaleError::Impossible(vec![format!("{}: {why}", self.name)])),
             Ok((Err((false, message)), _)) => Err(RescaleError::Remote { host: self.name.clone(), message }),
             Err(error) => {
@@ -97,42 +97,42 @@ pub fn serve(protocol: &dyn Protocol, deployment: &Deployment) -> io::Result<()>
     let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
     writeln!(output, "{BANNER}")?;
     let mut agents = BTreeMap::new();
-    while let Some(((data_dir, step), chunks)) = receive::<(Option<PathBuf>, Step)>(&mut input)? {
+    while let Some(((data_dir, step), pieces)) = receive::<(Option<PathBuf>, Step)>(&mut input)? {
         let data_dir = data_dir.unwrap_or_else(|| deployment.data_dir.clone());
         let agent =
             agents.entry(data_dir.clone()).or_insert_with(|| Agent::new(protocol, deployment, &data_dir));
-        let (outcome, chunks): (Outcome, _) = match agent.run(step, chunks) {
-            Ok((report, chunks)) => (Ok(report), chunks),
+        let (outcome, pieces): (Outcome, _) = match agent.run(step, pieces) {
+            Ok((report, pieces)) => (Ok(report), pieces),
             Err(error) => {
                 (Err((matches!(error, RescaleError::Impossible(_)), error.to_string())), Vec::new())
             }
         };
-        send(&mut output, &outcome, chunks)?;
+        send(&mut output, &outcome, pieces)?;
     }
     Ok(())
 }
 
-fn send(to: &mut impl Write, value: &impl Serialize, chunks: Vec<Chunk>) -> io::Result<()> {
-    let described = Vec::from_iter(chunks.iter().map(|chunk| (chunk, chunk.bytes.len())));
+fn send(to: &mut impl Write, value: &impl Serialize, pieces: Vec<Piece>) -> io::Result<()> {
+    let described = Vec::from_iter(pieces.iter().map(|piece| (piece, piece.bytes.len())));
     let mut line = serde_json::to_vec(&(value, described))?;
     line.push(b'\n');
     to.write_all(&line)?;
-    chunks.into_iter().try_for_each(|chunk| to.write_all(&chunk.bytes))?;
+    pieces.into_iter().try_for_each(|piece| to.write_all(&piece.bytes))?;
     to.flush()
 }
 
 /// The next message, or `None` at the end of the input.
-fn receive<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<Option<(T, Vec<Chunk>)>> {
+fn receive<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<Option<(T, Vec<Piece>)>> {
     let mut line = String::new();
     if from.read_line(&mut line)? == 0 {
         return Ok(None);
     }
-    let (value, described): (T, Vec<(Chunk, usize)>) = serde_json::from_str(&line)?;
-    let mut chunks = Vec::new();
-    for (mut chunk, length) in described {
-        chunk.bytes = vec![0; length];
-        from.read_exact(&mut chunk.bytes)?;
-        chunks.push(chunk);
+    let (value, described): (T, Vec<(Piece, usize)>) = serde_json::from_str(&line)?;
+    let mut pieces = Vec::new();
+    for (mut piece, length) in described {
+        piece.bytes = vec![0; length];
+        from.read_exact(&mut piece.bytes)?;
+        pieces.push(piece);
     }
-    Ok(Some((value, chunks)))
+    Ok(Some((value, pieces)))
 }

@@ -10,7 +10,7 @@ use anabranch_core::disk::Disk;
 use anabranch_core::link::extent::Extent;
 use anabranch_core::node::Protocol;
 use anabranch_core::node::Purpose;
-use anabranch_core::wal::{self, Contents, Identity, Migrations, RebuildError, Recovered};
+use anabranch_core::wal::{self, Contents, Identity, Migrations, RebuildError, Recovered, Row};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -64,7 +64,7 @@ pub(super) struct OldNode {
 pub(super) struct OldRelation {
     pub purpose: Purpose,
     pub rows: usize,
-    /// A hash of the set of rows, if the node is one of several partitions.
+    /// A hash of the set of a table's rows, if the node is one of several partitions.
     pub digest: u64,
 }
 
@@ -139,20 +139,78 @@ pub(super) fn recover(
     Ok((disk, recovered.map_err(|error| unopened(node, error.into()))?))
 }
 
-/// Reads a node, or a replica with the `tail` of its group's log. If it `is_stopped`, also checks that its state is
-/// final.
-pub(super) fn read(
+/// Where an old node's rows are. Each step reads them again, so that an agent holds no node's state or files meanwhile.
+#[derive(Clone)]
+pub(super) struct Origin {
+    /// The name of the old protocol.
+    pub from: String,
+    /// A node, or a replica.
+    pub name: String,
+    /// For a replica, the commands of its group's log that it lacks.
+    pub tail: Option<Vec<u8>>,
+    /// If so, its state must be final.
+    pub is_stopped: bool,
+}
+
+/// Describes an old node, and counts its rows.
+pub(super) fn describe(
     protocol: &dyn Protocol,
     directories: &Directories<'_>,
-    (from, node, tail): (&str, &str, Option<&[u8]>),
-    is_stopped: bool,
-) -> Result<(OldNode, Contents)> {
+    origin: &Origin,
+) -> Result<OldNode> {
+    read(protocol, directories, origin, |mut old, contents| {
+        let names = Vec::from_iter(contents.catalog.relation_names());
+        let mut sums = vec![(0_usize, 0_u64); names.len()];
+        let counted = contents.for_each(|relation: usize, row: Row<'_>| {
+            let (rows, digest) = &mut sums[relation];
+            *rows += usize::from(matches!(row, Row::Whole(_) | Row::Image { at: 0, .. }));
+            if let (Row::Whole(row), Some(_)) = (row, old.name.partition) {
+                let mut hasher = DefaultHasher::new();
+                hasher.write(row);
+                *digest = digest.wrapping_add(hasher.finish());
+            }
+            Ok::<(), RebuildError>(())
+        });
+        counted.map_err(|error| RescaleError::Rebuild(origin.name.clone(), error))?;
+        for (name, (rows, digest)) in names.into_iter().zip(sums) {
+            let purpose = contents.catalog.purpose(name);
+            old.relations.insert(name.into(), OldRelation { purpose, rows, digest });
+        }
+        Ok(old)
+    })
+}
+
+/// Calls `work` with an old node, whose `relations` are empty, and with its rows. A running node may reuse a file of
+/// its WAL meanwhile, so this may take several attempts.
+pub(super) fn read<T>(
+    protocol: &dyn Protocol,
+    directories: &Directories<'_>,
+    origin: &Origin,
+    work: impl Fn(OldNode, &Contents) -> Result<T>,
+) -> Result<T> {
+    let attempt = || read_once(protocol, directories, origin, &work);
+    (0..4).fold(attempt(), |result, _| match result {
+        Err(RescaleError::Rebuild(_, RebuildError::Unreadable(_))) if !origin.is_stopped => attempt(),
+        other => other,
+    })
+}
+
+fn read_once<T>(
+    protocol: &dyn Protocol,
+    directories: &Directories<'_>,
+    origin: &Origin,
+    work: &impl Fn(OldNode, &Contents) -> Result<T>,
+) -> Result<T> {
+    let (from, node) = (origin.from.as_str(), origin.name.as_str());
+    let (tail, is_stopped) = (origin.tail.as_deref(), origin.is_stopped);
     let (deployment, node_dir) = (directories.deployment, directories.data_dir.join(node));
     let name = Name::parse(logical(node)).expect("the inventory has only names of nodes");
     let failed = |error: StoreError| unopened(node, error);
     let (mut disk, recovered) = recover(directories, (from, node), is_stopped)?;
     let (recovered, notes) = if tail.is_some() {
-        replication()?.read(recovered, tail).map_err(|error| RescaleError::Rebuild(node.into(), error))?
+        replication()?
+            .read(recovered, tail, None)
+            .map_err(|error| RescaleError::Rebuild(node.into(), error))?
     } else {
         let mut notes = BTreeMap::new();
         for name in [PROGRAM, VERSION, ROUTING] {
@@ -182,16 +240,6 @@ pub(super) fn read(
         data_dir::check_final(&mut disk, list, node, &node_dir, !contents.catalog.is_empty())
             .map_err(failed)?;
     }
-    let relations = contents.catalog.relation_names().zip(&contents.relations).map(|(relation, rows)| {
-        let hash = |row: &[u8]| {
-            let mut hasher = DefaultHasher::new();
-            hasher.write(row);
-            hasher.finish()
-        };
-        let digest = name.partition.map_or(0, |_| rows.iter().map(hash).fold(0, u64::wrapping_add));
-        let purpose = contents.catalog.purpose(relation);
-        (relation.to_string(), OldRelation { purpose, rows: rows.iter().len(), digest })
-    });
     let is_same_version = note(VERSION) == Some(&data_dir::version(protocol));
     program.is_sharded |= is_same_version && protocol.is_sharded;
     let old = OldNode {
@@ -203,12 +251,12 @@ pub(super) fn read(
         program,
         is_same_version,
         roles: contents.catalog.role_names().to_vec(),
-        relations: relations.collect(),
+        relations: BTreeMap::new(),
         is_replaced,
         extent: (extent.epoch, extent.record),
         met: data_dir::known_positions(&mut disk).map_err(|error| failed(error.into()))?,
         name,
         node_dir,
     };
-    Ok((old, contents))
+    work(old, &contents)
 }
