@@ -23,8 +23,6 @@ pub mod resp;
 pub mod session;
 #[doc(hidden)]
 pub mod slot;
-#[doc(hidden)]
-pub mod sorted;
 
 /// MultiPaxos over this crate's state machine.
 ///

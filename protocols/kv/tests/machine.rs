@@ -6,11 +6,11 @@ use anabranch::core::machine::{Machine, PIECE};
 use anabranch::core::node::{Layout, NodeIndex, Setup};
 use anabranch::core::sessions::Sessions;
 use anabranch::core::tables::machine::Runner;
+use anabranch::core::tables::sorted::{Place, Sorted};
 use anabranch::core::wire::Reader;
 use anabranch::{Bytes, Data, Req};
 use anabranch_kv::commands::Op;
 use anabranch_kv::kv::{Command, KvStore, Unit};
-use anabranch_kv::sorted::{Place, Sorted};
 use anabranch_test_support::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,9 +2,7 @@
 
 use anabranch::Bytes;
 use anabranch::Data;
-use anabranch::core::machine::Machine;
-use anabranch::core::tables::Map;
-use anabranch::core::wire::Reader;
+use anabranch::core::machine::{Machine, Pieces, SnapshotMap, whole};
 use std::sync::Arc;
 
 /// A client's command. Keys and values share the bytes of the message that carried them.
@@ -47,18 +45,7 @@ pub enum Outcome {
 /// The store.
 #[derive(Clone, Debug, Default)]
 pub struct KvStore {
-    entries: Map<Bytes, Bytes>,
-}
-
-impl KvStore {
-    /// Writes a key, and returns its previous value. A new key is copied, because a slice would keep its whole message
-    /// alive.
-    fn put(&mut self, key: &Bytes, value: &Bytes) -> Option<Bytes> {
-        match self.entries.get_mut(key) {
-            Some(old) => Some(std::mem::replace(old, value.clone())),
-            None => self.entries.insert(Bytes::copy_from_slice(key), value.clone()),
-        }
-    }
+    entries: SnapshotMap,
 }
 
 impl Machine for KvStore {
@@ -68,12 +55,12 @@ impl Machine for KvStore {
     fn apply(&mut self, _slot: u64, command: &Command) -> Outcome {
         match command {
             Command::Get(key) => Outcome::Value(self.entries.get(key).cloned()),
-            Command::Put(key, value) => Outcome::Value(self.put(key, value)),
+            Command::Put(key, value) => Outcome::Value(self.entries.insert(key, value.clone())),
             Command::Delete(key) => Outcome::Value(self.entries.remove(key)),
             Command::CompareAndSet(key, expected, value) => {
                 let equal = self.entries.get(key) == Option::as_ref(expected);
                 if equal {
-                    self.put(key, value);
+                    self.entries.insert(key, value.clone());
                 }
                 Outcome::Swapped(equal)
             }
@@ -96,28 +83,26 @@ impl Machine for KvStore {
     }
 
     fn retain(&mut self, owns: impl Fn(&[u8]) -> bool) {
-        let mut kept = KvStore::default();
-        self.entries.iter().filter(|(key, _)| owns(key)).for_each(|(key, value)| _ = kept.put(key, value));
-        *self = kept;
+        self.entries.retain(owns);
     }
 
     fn save(&self) -> Bytes {
-        let mut snapshot = Vec::new();
-        let mut entries: Vec<(Bytes, Bytes)> =
-            self.entries.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
-        // Sort, so that equal stores have equal snapshots.
-        entries.sort_unstable();
-        entries.encode(&mut snapshot);
-        snapshot.into()
+        whole(self.pieces())
+    }
+
+    fn pieces(&self) -> (usize, impl Pieces + use<>) {
+        self.entries.pieces()
     }
 
     fn load(snapshot: &[u8]) -> Option<KvStore> {
-        let mut input = Reader::new(snapshot);
-        let entries = Vec::<(Bytes, Bytes)>::decode(&mut input).ok()?;
-        let mut store = KvStore::default();
-        for (key, value) in entries {
-            store.entries.insert(key, value);
-        }
-        input.rest().is_empty().then_some(store)
+        SnapshotMap::load(snapshot).map(|entries| KvStore { entries })
+    }
+
+    fn load_some(&mut self, at: usize, bytes: &[u8]) -> usize {
+        self.entries.load_some(at, bytes)
+    }
+
+    fn load_rest(self, at: usize, rest: &[u8]) -> Option<KvStore> {
+        self.entries.load_rest(at, rest).map(|entries| KvStore { entries })
     }
 }

@@ -2,9 +2,11 @@
 
 mod history;
 mod image;
+mod map;
 
 pub use history::History;
 pub use image::Image;
+pub use map::SnapshotMap;
 
 use crate::data::{Bytes, Data};
 use crate::value::Value;
@@ -49,7 +51,7 @@ pub trait Machine: Clone + Default + Send + 'static {
     fn save(&self) -> Bytes;
     /// Returns the length of the snapshot that `save` gives, and its bytes in chunks. A large state machine should
     /// produce the chunks lazily from a copy that shares its memory, so that no snapshot or [`Image`] is ever fully in
-    /// memory. It can then implement `save` with [`whole`].
+    /// memory. It can then implement `save` with [`whole`]. [`SnapshotMap`] does this for a map of byte strings.
     fn pieces(&self) -> (usize, impl Pieces + use<Self>) {
         let image = self.save();
         (image.len(), std::iter::once(image))

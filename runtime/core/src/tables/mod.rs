@@ -43,6 +43,8 @@ mod row;
 #[doc(hidden)]
 pub mod shared;
 #[doc(hidden)]
+pub mod sorted;
+#[doc(hidden)]
 pub mod timer;
 mod tree;
 mod words;

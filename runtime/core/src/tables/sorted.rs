@@ -3,7 +3,7 @@
 //! A replica clones its state between two ticks for each snapshot. The map is a B+ tree whose clones share nodes: a
 //! write first copies the shared nodes on the path to its row. Empty nodes are removed, and nodes are never merged.
 
-use anabranch::Bytes;
+use crate::data::Bytes;
 use std::hint::black_box;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -344,7 +344,7 @@ impl<V: Clone> Sorted<V> {
         self.insert_named(place, || Bytes::copy_from_slice(place.1), value)
     }
     /// Like [`insert`](Self::insert), but shares the name's buffer instead of copying it.
-    pub(crate) fn insert_shared(&mut self, (number, name): (u64, &Bytes), value: V) -> Option<V> {
+    pub fn insert_shared(&mut self, (number, name): (u64, &Bytes), value: V) -> Option<V> {
         self.insert_named((number, name), || name.clone(), value)
     }
     fn insert_named(&mut self, place: Place, name: impl FnOnce() -> Bytes, value: V) -> Option<V> {
@@ -394,14 +394,35 @@ impl<V: Clone> Sorted<V> {
             }
         }
     }
+    /// The greatest sort key.
+    pub fn last(&self) -> Option<Place<'_>> {
+        self.root.as_ref()?.last()
+    }
+    /// Removes the rows for whose names `keep` is false. Frees each old leaf as it fills the new ones.
+    pub fn retain(&mut self, keep: impl Fn(&[u8]) -> bool) {
+        let mut open = Vec::from_iter(self.root.take());
+        let next = || {
+            let (node, mut kept) = (open.pop()?, Vec::new());
+            match &*node {
+                Node::Leaf(rows) => kept.extend(rows.iter().filter(|row| keep(&row.name[..])).cloned()),
+                Node::Inner(children, _) => open.extend(children.iter().rev().map(|row| row.value.clone())),
+            }
+            Some(kept)
+        };
+        self.extend(std::iter::from_fn(next).flatten().map(|row| (row.number, row.name, row.value)));
+    }
     /// All rows in order.
     pub fn iter(&self) -> Rows<'_, V> {
         self.rows_from(0)
     }
     /// The rows whose number is at least `number`, in order.
     pub fn rows_from(&self, number: u64) -> Rows<'_, V> {
+        self.rows_at((number, &[]))
+    }
+    /// The rows from `place` on, in order.
+    pub fn rows_at(&self, place: Place) -> Rows<'_, V> {
         let mut rows = Rows { path: Vec::new() };
-        self.root.iter().for_each(|root| rows.descend(root, number));
+        self.root.iter().for_each(|root| rows.descend(root, place));
         rows
     }
 }
@@ -413,13 +434,13 @@ pub struct Rows<'a, V> {
 }
 
 impl<'a, V> Rows<'a, V> {
-    fn descend(&mut self, node: &'a Node<V>, number: u64) {
+    fn descend(&mut self, node: &'a Node<V>, place: Place) {
         match node {
-            Node::Leaf(rows) => self.path.push((node, rows.find(0, (number, &[])).unwrap_or_else(|at| at))),
+            Node::Leaf(rows) => self.path.push((node, rows.find(0, place).unwrap_or_else(|at| at))),
             Node::Inner(children, _) => {
-                let at = children.child((number, &[]));
+                let at = children.child(place);
                 self.path.push((node, at + 1));
-                self.descend(&children[at].value, number);
+                self.descend(&children[at].value, place);
             }
         }
     }
@@ -455,7 +476,7 @@ impl<V: Clone> Extend<(u64, Bytes, V)> for Sorted<V> {
         let (mut leaf, mut others) = (Vec::<Row<V>>::with_capacity(LOADED), Vec::new());
         for (number, name, value) in rows {
             let row = Row { number, name, value };
-            let last = leaf.last().map(Row::place).or_else(|| self.root.as_ref()?.last());
+            let last = leaf.last().map(Row::place).or_else(|| self.last());
             if last >= Some(row.place()) {
                 others.push(row);
                 continue;
