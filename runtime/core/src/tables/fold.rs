@@ -10,6 +10,9 @@ use std::hash::Hash;
 /// Within this distance of its ends, the run of a [`Bag`] is shifted to insert or remove a value.
 const NEAR: usize = 64;
 
+/// The most values in the run of a [`Bag`], which bounds the pause for growing it.
+const LONGEST_RUN: usize = 1 << 16;
+
 /// An ordered multiset, for `min`, `max`, `min(b => v)`, `max(b => v)` and `collect`.
 ///
 /// Values that increase and are removed in order (slots, rounds, times) change only near the ends. They are kept in a
@@ -70,7 +73,7 @@ impl<T: Ord + Clone> Bag<T> {
     }
     /// Adds a value that is not in the run. `at` is its sorted position there.
     fn add_absent(&mut self, at: usize, x: T, sign: i64) {
-        let near = at <= NEAR || at + NEAR >= self.run.len();
+        let near = (at <= NEAR || at + NEAR >= self.run.len()) && self.run.len() < LONGEST_RUN;
         match if near && self.rest.is_empty() { None } else { Some(self.rest.entry(x.clone())) } {
             Some(Entry::Occupied(mut found)) => {
                 *found.get_mut() += sign;

@@ -9,6 +9,7 @@
 
 #[doc(hidden)]
 pub mod aggregate;
+mod chunked;
 #[doc(hidden)]
 pub mod counted;
 #[doc(hidden)]

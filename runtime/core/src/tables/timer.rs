@@ -11,6 +11,7 @@ mod line;
 
 pub use line::Line;
 
+use super::chunked::Chunked;
 use super::map::{Map, hash_of};
 use super::positions::{FEW, Positions};
 use std::collections::{BTreeSet, VecDeque};
@@ -52,11 +53,14 @@ struct Slot<R> {
 
 const NONE: u32 = u32::MAX;
 
+/// A list with more entries is not moved into the tree, because that would be a long pause.
+const LONG: usize = 1 << 14;
+
 /// A timer's rows by handle. They form a FIFO list while they are due in insertion order, and otherwise a search tree.
 /// Most rows are removed before they are due. Their list entries are skipped, and purged once they are the majority.
 #[derive(Debug)]
 pub struct Queue<R> {
-    slots: Vec<Slot<R>>,
+    slots: Chunked<Slot<R>>,
     /// The head of the free list, which is linked through `next_free`.
     free: u32,
     /// Slots in order of due time, each with its stamp at insertion.
@@ -65,7 +69,7 @@ pub struct Queue<R> {
     listed: usize,
     /// The due time of the last list entry.
     latest: u64,
-    /// Whether the waiting rows are in `by_due` instead of `list`.
+    /// Whether `by_due` has rows. New rows then go there instead of into `list`.
     uses_tree: bool,
     by_due: BTreeSet<(u64, u32)>,
     /// Slots that fired since the last [`Queue::rest`].
@@ -84,7 +88,7 @@ pub struct Queue<R> {
     own: Option<fn(&R) -> Own>,
 }
 
-super::clone_container!(Queue<R> { [slots], free, list, listed, latest, uses_tree, by_due, fired, removed, removed_index, has_started, tick, due, own });
+super::clone_container!(Queue<R> { [], slots, free, list, listed, latest, uses_tree, by_due, fired, removed, removed_index, has_started, tick, due, own });
 
 /// The parameters for scheduling rows in a tick. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -125,7 +129,7 @@ impl Tick {
 impl<R> Default for Queue<R> {
     fn default() -> Self {
         Queue {
-            slots: Vec::new(),
+            slots: Chunked::default(),
             free: NONE,
             list: VecDeque::new(),
             listed: 0,
@@ -287,10 +291,14 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.list.push_back((number, self.slots[number as usize].stamp));
         }
     }
-    /// Inserts into the search tree. Converts the list first, when a row is due before one that was added earlier.
+    /// Inserts into the search tree. Converts a short list first, when a row is due before one that was added earlier.
     #[cold]
     fn link_in_tree(&mut self, number: u32, due: u64) {
         self.uses_tree = true;
+        self.by_due.insert((due, number));
+        if self.list.len() > LONG {
+            return;
+        }
         for (number, stamp) in self.list.drain(..) {
             let slot = &self.slots[number as usize];
             if slot.stamp == stamp {
@@ -298,13 +306,11 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             }
         }
         (self.listed, self.latest) = (0, 0);
-        self.by_due.insert((due, number));
     }
     #[inline(always)]
     fn unlink(&mut self, number: u32) {
         let slot = &mut self.slots[number as usize];
-        if self.uses_tree {
-            self.by_due.remove(&(slot.due, number));
+        if self.uses_tree && self.by_due.remove(&(slot.due, number)) {
             // Switch back to the list once the tree is empty, so that one backward clock step has no lasting cost.
             self.uses_tree = !self.by_due.is_empty();
             return;
@@ -333,11 +339,16 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         let waits = |e: &&(u32, u32)| self.slots[e.0 as usize].stamp == e.1;
         self.list.iter().find(waits).map(|e| e.0)
     }
+    /// The due time and the slot of the next row, in the tree or in the list.
+    fn earliest(&self) -> Option<(u64, u32)> {
+        let listed = self.first().map(|number| (self.slots[number as usize].due, number));
+        listed.into_iter().chain(self.by_due.first().copied()).min()
+    }
 
     /// When the next row is due.
     pub fn next_due(&self) -> Option<u64> {
         if self.uses_tree {
-            return self.by_due.first().map(|e| e.0);
+            return self.earliest().map(|e| e.0);
         }
         if self.listed == 0 {
             return None;
@@ -346,14 +357,9 @@ impl<R: Hash + Eq + Clone> Queue<R> {
     }
     /// Fires the next row that is due.
     pub fn fire_next(&mut self, now: u64) -> Option<R> {
-        let number = match self.uses_tree {
-            true => self.by_due.first()?.1,
-            false => {
-                // Drop the entries that have already fired, so that they are not scanned again.
-                self.skip_stale();
-                self.list.front()?.0
-            }
-        };
+        // Drop the entries that have already fired, so that they are not scanned again.
+        self.skip_stale();
+        let number = if self.uses_tree { self.earliest()?.1 } else { self.list.front()?.0 };
         if self.slots[number as usize].due > now {
             return None;
         }

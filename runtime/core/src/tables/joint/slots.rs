@@ -5,6 +5,7 @@
 //! into a hash map. Sequential keys such as ids are thus found, inserted and removed with one load and one comparison.
 //! With more entries, all keys are in the hash map, and the cells cache recent lookups.
 
+use super::super::chunked::Chunked;
 use super::super::map::{Map, hash_of};
 use super::super::words::{Words, hash_by};
 use std::cell::Cell;
@@ -23,7 +24,7 @@ struct Slot<K, E> {
 pub struct Slots<K, E> {
     /// The slots of keys that own no cell, or of all keys if `many`.
     index: Index<K>,
-    slots: Vec<Slot<K, E>>,
+    slots: Chunked<Slot<K, E>>,
     free: VecDeque<u32>,
     /// Indexed by some bits of a key: the slot of the key that owns the cell or, if `many`, of the key last looked up.
     /// A cell never points to a free slot whose stale key maps to that cell.
@@ -46,7 +47,7 @@ impl<K: Hash + Eq + Clone> Index<K> {
         self.by_key.is_empty() && (!Self::WIDE || self.by_hash.is_empty())
     }
     #[inline(always)]
-    fn get<E>(&self, key: &K, slots: &[Slot<K, E>]) -> Option<u32> {
+    fn get<E>(&self, key: &K, slots: &Chunked<Slot<K, E>>) -> Option<u32> {
         if Self::WIDE {
             let found = self.by_hash.get(&hash_of(key)).filter(|at| slots[**at as usize].key == *key);
             if found.is_some() || self.by_key.is_empty() {
@@ -85,7 +86,7 @@ impl<K, E> Default for Slots<K, E> {
     fn default() -> Self {
         Slots {
             index: Index { by_key: Map::default(), by_hash: Map::default() },
-            slots: Vec::new(),
+            slots: Chunked::default(),
             free: VecDeque::new(),
             cells: vec![Cell::new(NONE); LEAST],
             many: false,

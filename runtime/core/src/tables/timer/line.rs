@@ -43,6 +43,8 @@ const GAPS: usize = 256;
 /// The additional positions tolerated per waiting row. While a broadcast waits for its last acknowledgements, only one
 /// row per message is left, and moving those to `apart` would be wasted work.
 const SPARSE: usize = 8;
+/// Beyond this many positions, the oldest rows move to `apart`. This bounds the pause for growing or shifting the vector.
+const LONGEST: usize = 1 << 16;
 
 impl<R> Default for Line<R> {
     fn default() -> Self {
@@ -104,8 +106,13 @@ impl<R: Hash + Eq + Clone> Line<R> {
             self.gap();
         }
     }
+    /// Skips a sequence number. Before the first tick, which drops leading gaps, those must not accumulate.
     fn gap(&mut self) {
-        self.places.push(Place { row: None, due: self.due });
+        if self.places.is_empty() {
+            self.first = self.first.wrapping_add(1);
+        } else {
+            self.places.push(Place { row: None, due: self.due });
+        }
     }
     #[cold]
     fn stand_apart(&mut self, number: u32, row: R) {
@@ -185,7 +192,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
         if self.places.is_empty() {
             self.latest = 0;
         }
-        if self.places.len() - self.head > SPARSE * self.held + GAPS {
+        if self.places.len() - self.head > LONGEST.min(SPARSE * self.held) + GAPS {
             self.thin_out();
         }
         self.apart.rest(most);
@@ -207,7 +214,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
     /// Moves long-waiting rows at the front to `apart`, so that the gaps after them can be dropped.
     #[cold]
     fn thin_out(&mut self) {
-        while self.places.len() - self.head > SPARSE * self.held + GAPS / 2 {
+        while self.places.len() - self.head > (LONGEST / 2).min(SPARSE * self.held) + GAPS / 2 {
             let place = &mut self.places[self.head];
             if let Some(row) = place.row.take() {
                 self.held -= 1;
@@ -233,6 +240,25 @@ mod tests {
 
     /// Each row's handle, due time and delay. `None` if it has fired and does not repeat.
     type Twin = BTreeMap<(u64,), (Handle, Option<(u64, u64)>)>;
+
+    #[test]
+    fn many_rows_fire_in_order_from_a_bounded_vector() {
+        let (mut line, rows) = (Line::<(u64,)>::default(), 2 * LONGEST as u64);
+        for row in 0..100 {
+            let handle = line.plus((row,));
+            line.cease(handle);
+        }
+        assert!(line.places.is_empty());
+        // The last rows come after the clock has gone back, when `apart` has a long list.
+        for now in (0..rows).step_by(2).chain((1..rows).step_by(4)).flat_map(|now| [now, now]) {
+            line.open(Tick { now, delay: rows, jitter: 0, seed: 0 });
+            line.plus((now,));
+            line.rest(None);
+            assert!(line.places.len() <= LONGEST + GAPS);
+        }
+        let fired = Vec::from_iter(std::iter::from_fn(|| line.fire_next(u64::MAX)));
+        assert!(fired.is_sorted() && fired.len() == 3 * LONGEST);
+    }
 
     #[test]
     fn rows_fire_when_due_and_only_while_they_hold() {
