@@ -293,12 +293,20 @@ impl Cx<'_> {
             fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
             fn incoming_snapshot_bytes(&self) -> u64 { 0 #incoming }
             fn restore(&mut self, __snapshot: __core::wal::SnapshotChunks) -> ::core::result::Result<(), __core::wire::WireError> {
-                __snapshot.replay(self, &[#(#images),*])
+                self.__restoring = true;
+                let __restored = __snapshot.replay(self, &[#(#images),*]);
+                self.__restoring = false;
+                __restored?;
+                self.__catch_up();
+                self.__free_changes();
+                Ok(())
             }
             fn load_part(&mut self, __tag: u64, __part: &__core::tables::machine::Part) -> bool {
                 match __tag { #(#images => #loads,)* _ => false }
             }
             fn replay(&mut self, __unread: &mut __core::wire::Reader<'_>) -> ::core::result::Result<(), __core::wire::WireError> {
+                // A chunk of a snapshot usually ends in an error, at an incomplete entry.
+                if self.__restoring { self.__catch_up(); }
                 let __input = &mut ::core::clone::Clone::clone(__unread);
                 while !__input.is_empty() {
                     match __core::code::read_log(__input)? {
@@ -308,6 +316,7 @@ impl Cx<'_> {
                     *__unread = ::core::clone::Clone::clone(__input);
                 }
                 #runs
+                self.__catch_up();
                 Ok(())
             }
         }

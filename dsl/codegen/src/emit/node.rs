@@ -2,6 +2,7 @@
 
 mod fields;
 mod input;
+mod replay;
 mod tick;
 mod timers;
 
@@ -33,7 +34,7 @@ impl Cx<'_> {
             methods.extend(self.release(*unit));
         }
         let after = self.after();
-        let begin = self.begin();
+        let (begin, replay) = (self.begin(), self.replay_methods());
         let open = self.open();
         let (facts, sizes) = (self.collect_facts(), self.table_sizes());
         let timers_end = self.timers_end();
@@ -88,6 +89,7 @@ impl Cx<'_> {
                 __logging: bool,
                 __keep_log: bool,
                 __begun: bool,
+                __restoring: bool,
                 __deferred: bool,
                 __phase_a: bool,
                 __input: usize,
@@ -117,6 +119,7 @@ impl Cx<'_> {
                         __logging: false,
                         __keep_log: true,
                         __begun: false,
+                        __restoring: false,
                         __deferred: false,
                         __phase_a: false,
                         __input: 0,
@@ -133,6 +136,7 @@ impl Cx<'_> {
                 }
                 #new
                 #begin
+                #replay
                 #open
                 #clears
                 #after

@@ -30,6 +30,7 @@ impl Cx<'_> {
                 .map(move |(_, kind)| field(kind, rel))
         });
         let nets: Vec<_> = nets.collect();
+        let standing = self.refill_standing();
         quote! {
             fn __begin(&mut self) {
                 let __args = &__core::node::TickArgs { now_ms: 0, seed: 0 };
@@ -37,6 +38,8 @@ impl Cx<'_> {
                 #resume
                 self.__release(__args);
                 #(self.#nets.clear();)*
+                #standing
+                self.__free_changes();
             }
         }
     }
