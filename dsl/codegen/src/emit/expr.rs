@@ -5,15 +5,16 @@
 use super::arith;
 use super::context::Cx;
 use super::shared::{user_clone, user_ty, user_value};
-use crate::analysis::shared::{holds_shared, is_shared};
+use crate::analysis::shared::{holds_shared, is_shared, shared_var};
 use crate::tokens::{begin, block, ident, slot, slot_span, tuple};
-use anabranch_lang::expr::may_fail;
+use anabranch_lang::expr::{idents, may_fail};
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Hole, IndexIx, PExpr, RelIx, RustExpr, Slot, Variable, Version};
 use anabranch_lang::resolve::types::INTEGERS;
 use anabranch_lang::token::cursor::{is_member, is_pair, is_punct, is_word};
-use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
 use quote::{format_ident, quote, quote_spanned};
+use std::collections::BTreeSet;
 
 impl Cx<'_> {
     /// The value of an expression, owned, and of the type that users' code sees.
@@ -113,8 +114,16 @@ impl Cx<'_> {
         if slots.is_empty() && holes.is_empty() && params.is_empty() && !may_fail(&tokens) {
             return tokens;
         }
-        let mut views = Vec::new();
+        tokens = compare_stored(&tokens, &|word| {
+            let (_, s) = expr.vars.iter().zip(slots).find(|(name, _)| *word == ident(name))?;
+            Some((slot(*s), shared_var(vars, *s)?.to_string()))
+        });
+        let (mut views, mut used) = (Vec::new(), BTreeSet::new());
+        idents(&tokens, &mut used);
         let binds = expr.vars.iter().zip(slots).map(|(name, s)| {
+            if holds_shared(vars, *s) && !used.contains(&ident(name).to_string()) {
+                return quote!();
+            }
             let (mut local, variable) = (slot(*s), ident(name));
             let Some(borrowed) = borrowed(&tokens, name) else {
                 let value = user_value(vars, *s);
@@ -269,6 +278,43 @@ pub fn copies(protocol: &ir::Protocol, tokens: &TokenStream) -> TokenStream {
     quote!(#(let #names = ::core::clone::Clone::clone(&#names);)*)
 }
 
+/// Rewrites each operand of `&&` and `||` that compares two variables of one shared type, so that it compares their
+/// slots and converts neither. `stored` gives the slot and the type of a shared variable.
+fn compare_stored(tokens: &TokenStream, stored: &dyn Fn(&Ident) -> Option<(Ident, String)>) -> TokenStream {
+    let mut all = Vec::from_iter(tokens.clone());
+    let is_logical = |at: usize| is_pair(&all, at, ['&', '&']) || is_pair(&all, at, ['|', '|']);
+    let mut ends = Vec::from_iter((0..all.len()).filter(|at| is_logical(*at)));
+    // A pattern or a closure may bind a variable's name again.
+    let is_bar =
+        |at: usize| is_punct(all.get(at), '|') && !is_logical(at) && !is_logical(at.saturating_sub(1));
+    if (0..all.len()).any(|at| is_word(all.get(at), "let") || is_bar(at)) {
+        return tokens.clone();
+    }
+    ends.push(all.len());
+    let mut start = 0;
+    for end in ends {
+        match all.get_mut(start..end) {
+            Some([TokenTree::Group(group)]) if group.delimiter() == Delimiter::Parenthesis => {
+                let mut inner = Group::new(Delimiter::Parenthesis, compare_stored(&group.stream(), stored));
+                inner.set_span(group.span());
+                *group = inner;
+            }
+            Some([TokenTree::Ident(a), signs @ .., TokenTree::Ident(b)]) => {
+                let operator = String::from_iter(signs.iter().map(ToString::to_string));
+                if ["<", "<=", ">", ">=", "==", "!="].contains(&operator.as_str())
+                    && let (Some((left, left_ty)), Some((right, right_ty))) = (stored(a), stored(b))
+                    && left_ty == right_ty
+                {
+                    (*a, *b) = (left, right);
+                }
+            }
+            _ => {}
+        }
+        start = end + 2;
+    }
+    all.into_iter().collect()
+}
+
 /// Whether the tokens after a variable call a method that takes `&self` by convention, on the variable or on one of its
 /// fields.
 fn only_reads(behind: &[TokenTree]) -> bool {
@@ -348,6 +394,21 @@ mod tests {
                 .into_iter()
                 .any(is_cloned)
         );
+    }
+
+    #[test]
+    fn shared_variables_of_one_type_are_compared_as_stored() {
+        // Variables have the type of their first letter, and `n` is not shared.
+        let stored = |name: &Ident| {
+            (name != "n").then(|| (format_ident!("_{name}"), name.to_string()[..1].to_owned()))
+        };
+        let compared =
+            |text: &str| compare_stored(&text.parse().unwrap(), &stored).to_string().replace(' ', "");
+        assert_eq!(compared("a1 > a2 && (f(a1) || a1 <= a3)"), "_a1>_a2&&(f(a1)||_a1<=_a3)");
+        for same in ["a1<b", "a1==n", "a1+a2", "a1<a2.0", "*a1==a2", "f(a1<a2)", "(|a1|n&&a1<a2)", "{a1<a2}"]
+        {
+            assert_eq!(compared(same), same);
+        }
     }
 
     #[test]
