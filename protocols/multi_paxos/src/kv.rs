@@ -60,7 +60,7 @@ impl Machine for KvStore {
             Command::CompareAndSet(key, expected, value) => {
                 let equal = self.entries.get(key) == Option::as_ref(expected);
                 if equal {
-                    self.entries.insert(key, value.clone());
+                    self.entries.insert(key, Bytes::clone(value));
                 }
                 Outcome::Swapped(equal)
             }

@@ -1,8 +1,11 @@
 //! A compiled rule reads only the rows of its page, however large the table is.
 
 use anabranch_campaigns::campaign::echo;
+use anabranch_core::code::{DELETE, PUT, log};
+use anabranch_core::data::Data;
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
+use anabranch_core::wire::Reader;
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::{Engine, Input};
 use std::cell::Cell;
@@ -26,6 +29,7 @@ anabranch::protocol! {
         durable table objects(bucket: u64, key: String => number: u64);
         objects(n % 2, format!("{}/{n}", n % 5), n) <= fill(rows), for n in 0..rows;
         objects(b, k, _) <- drop_from(first), objects(b, k, n), if visit(n) && n >= first;
+        view total(b => sum(n)) <= objects(b, _, n);
         event forward(least(3, (k, n))) <=
             list(prefix, after), objects(0, k, n), if visit(n), if k.starts_with(&prefix) && k > after;
         event backward(greatest(3, n)) <= list_back(before), old objects(1, _, n), if visit(n), if n < before;
@@ -59,5 +63,23 @@ fn a_page_visits_only_its_rows() {
         assert_eq!(send("list", list("2/", "2/82"), "forward"), (r#"[("2/92", 92)]"#.into(), 1));
         assert_eq!(send("list", list("7/", ""), "forward"), (String::new(), 0));
         assert_eq!(send("list_back", vec![Value::Int(51)], "backward"), ("[49, 47, 45]".into(), 3));
+    }
+}
+
+/// A standby never ticks, so changes that waited for a tick would accumulate.
+#[test]
+fn a_view_follows_replayed_records_without_a_tick() {
+    let program = echo::program(shelf::protocol(), Layout::of(&[1]), 0).expect("its own text");
+    let tag = program.protocol.relations.iter().position(|relation| relation.name == "objects");
+    let (tag, mut node) =
+        (tag.expect("it is declared") as u64, shelf::protocol().node(program.setup.clone()));
+    let (mut put, mut delete) = (Vec::new(), Vec::new());
+    log(&mut put, tag, PUT);
+    (1u64, "a".to_owned(), 7u64).encode(&mut put);
+    log(&mut delete, tag, DELETE);
+    (1u64, "a".to_owned()).encode(&mut delete);
+    for (record, rows) in [(put, vec![(1u64, 7u64).to_value()]), (delete, Vec::new())] {
+        node.replay(&mut Reader::new(&record)).expect("the record is valid");
+        assert_eq!(node.some_rows("total", 0, 10), Some(rows));
     }
 }

@@ -121,7 +121,7 @@ impl Cx<'_> {
         let (mut views, mut used) = (Vec::new(), BTreeSet::new());
         idents(&tokens, &mut used);
         let binds = expr.vars.iter().zip(slots).map(|(name, s)| {
-            if holds_shared(vars, *s) && !used.contains(&ident(name).to_string()) {
+            if holds_shared(vars, *s) && !used.contains(name) && !used.contains(&format!("r#{name}")) {
                 return quote!();
             }
             let (mut local, variable) = (slot(*s), ident(name));

@@ -280,7 +280,8 @@ mod tests {
     #[test]
     fn clones_keep_their_rows_and_snapshots_are_those_of_a_btree_map() {
         for mut map in [SnapshotMap::default(), SnapshotMap(Repr::Large(Large::default()))] {
-            let (mut rng, mut twin, mut clone) = (Rng(1), BTreeMap::new(), None);
+            let (mut rng, mut twin, mut clone) =
+                (Rng(1), BTreeMap::<Bytes, Bytes>::new(), None::<(SnapshotMap, Bytes)>);
             for step in 0..30_000_u64 {
                 let (key, value) = (key(rng.below(3000)), Bytes::from(step.to_string().repeat(60)));
                 match rng.below(4) {
@@ -294,8 +295,8 @@ mod tests {
                     clone = (rng.below(3) > 0).then_some(now);
                 }
             }
-            map.retain(|key| key.len() % 2 == 0);
-            twin.retain(|key, _| key.len() % 2 == 0);
+            map.retain(|key| key.len() < 16);
+            twin.retain(|key, _| key.len() < 16);
             assert!(saved(&map) == encoded(twin));
         }
     }

@@ -57,6 +57,7 @@ struct Page<T> {
 }
 
 /// The bits of `number` that fit in a slot, which is nearly all of a key's hash.
+#[inline]
 fn prefix(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX) / FULL as u32 * FULL as u32
 }
@@ -402,7 +403,7 @@ impl<V: Clone> Sorted<V> {
     pub fn retain(&mut self, keep: impl Fn(&[u8]) -> bool) {
         let mut open = Vec::from_iter(self.root.take());
         let next = || {
-            let (node, mut kept) = (open.pop()?, Vec::new());
+            let (node, mut kept) = (open.pop()?, Vec::<Row<V>>::new());
             match &*node {
                 Node::Leaf(rows) => kept.extend(rows.iter().filter(|row| keep(&row.name[..])).cloned()),
                 Node::Inner(children, _) => open.extend(children.iter().rev().map(|row| row.value.clone())),
