@@ -9,6 +9,7 @@
 
 #[doc(hidden)]
 pub mod aggregate;
+mod chunked;
 #[doc(hidden)]
 pub mod counted;
 #[doc(hidden)]
@@ -42,6 +43,8 @@ pub mod ring;
 mod row;
 #[doc(hidden)]
 pub mod shared;
+#[doc(hidden)]
+pub mod sorted;
 #[doc(hidden)]
 pub mod timer;
 mod tree;
