@@ -11,7 +11,8 @@ use std::iter::once;
 use std::time::Duration;
 
 /// How many outcomes are remembered per session: more than a client ever has in flight. A request further behind its
-/// session's newest is treated as a duplicate, and gets no response.
+/// session's newest is treated as a duplicate, and gets no response. So a client acknowledges responses by skipping
+/// numbers.
 pub const REMEMBERED: u64 = 4096;
 
 /// How long a session is remembered after its last request, measured by the timestamps in request numbers. Clients

@@ -5,17 +5,21 @@
 use crate::cluster;
 
 use anabranch_core::code::{self, Minter};
+use anabranch_core::data::Bytes;
 use anabranch_core::host::client::{CallError, Completion};
 use anabranch_core::host::{Host, Input, Sock};
 use anabranch_core::id::Req;
 use anabranch_core::link::frame::{self, Header, Kind};
 use anabranch_core::link::hello::{Dialler, Hello, Refusal, layout_hash};
 use anabranch_core::link::version::Version;
+use anabranch_core::machine::Machine;
 use anabranch_core::node::{Layout, NodeIndex, Protocol, RoleLayout, Setup, instance_of};
+use anabranch_core::sessions::Sessions;
 use anabranch_core::value::Value;
 use cluster::mock::{ASK, Behaviour, Cx, Echo, Mock};
 use cluster::{TestCluster, TestEnvironment, pipe};
 use std::io::IoSlice;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 fn echo(nodes: &[u32]) -> TestCluster {
@@ -331,9 +335,69 @@ fn the_numbers_of_a_client_that_is_never_idle_keep_up_with_the_time() {
     }
 }
 
+/// Counts its commands, and responds to each with 4,000 bytes.
+#[derive(Clone, Default)]
+struct Verbose(u64);
+
+impl Machine for Verbose {
+    type Command = u64;
+    type Output = Bytes;
+    fn apply(&mut self, _: u64, _: &u64) -> Bytes {
+        self.0 += 1;
+        vec![0; 4000].into()
+    }
+    fn save(&self) -> Bytes {
+        self.0.to_le_bytes().to_vec().into()
+    }
+    fn load(image: &[u8]) -> Option<Verbose> {
+        Some(Verbose(u64::from_le_bytes(image.try_into().ok()?)))
+    }
+}
+
+/// A replica of [`Verbose`] with the requests that it has received. Clones share both.
+#[derive(Clone, Default)]
+struct Deduplicates(Arc<Mutex<(Sessions<Verbose>, Vec<Req>)>>);
+
+impl Behaviour for Deduplicates {
+    fn request(&mut self, cx: &mut Cx<'_>, req: Req, _: &[u8]) {
+        let (sessions, received) = &mut *self.0.lock().expect("not poisoned");
+        received.push(req);
+        let (_, response) = sessions.apply(0, &Some((req, 0))).expect("an open request gets its response");
+        cx.reply(req, &response);
+    }
+}
+
+#[test]
+fn sessions_drop_the_responses_that_a_busy_client_has_received() {
+    let replica = Deduplicates::default();
+    let mock = Mock::new(replica.clone(), &["front", "back"]);
+    let protocol = Mock { numbers_are_timestamps: true, resend: true, ..mock };
+    let mut cluster = TestCluster::new(protocol.shared(), &[1, 1]);
+    (0..2).for_each(|node| cluster.start(node, 1, 100 + u64::from(node)));
+    let client = cluster.client(7);
+    cluster.clients[client].number_by_time(Duration::ZERO);
+    cluster.pass(50);
+    for token in 0..1200u64 {
+        if token.is_multiple_of(8) {
+            cluster.turn();
+            assert!(token == 0 || cluster.clients[client].open() > 0, "the client is never idle");
+        }
+        cluster.clients[client].submit(ASK, b"?", None, token, Duration::from_secs(9), cluster.now);
+    }
+    cluster.pass(50);
+    assert_eq!(cluster.clients[client].done.iter().filter(|done| done.outcome.is_ok()).count(), 1200);
+    let (sessions, received) = &mut *replica.0.lock().expect("not poisoned");
+    assert!(sessions.save().len() < 1 << 20, "{} bytes", sessions.save().len());
+    assert!(received.iter().all(|req| u128::from(req.number) <= cluster.now.as_micros()));
+    for &req in received.iter() {
+        sessions.apply(0, &Some((req, 0)));
+    }
+    assert_eq!(sessions.machine().0, 1200, "late duplicates are not executed");
+}
+
 #[test]
 fn ids_differ_beyond_forty_bits() {
-    let layout = std::sync::Arc::new(Layout::of(&[1]));
+    let layout = Arc::new(Layout::of(&[1]));
     let mut minter =
         Minter::new(&Setup::first(layout.clone(), layout.position(NodeIndex(0)).expect("a node")));
     let first = minter.unique(0, 0, 0, |_| {});

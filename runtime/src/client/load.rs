@@ -113,7 +113,7 @@ impl LoadClient {
     /// by `by`, for requests that have one. The timeouts of all requests between two polls start with the first of them.
     ///
     /// Unlike [`Client`](super::Client), this client never holds a request back. If state machines deduplicate requests
-    /// with [`Sessions`](anabranch_core::sessions::Sessions), keep at most
+    /// with [`Sessions`](anabranch_core::sessions::Sessions), keep at most half of
     /// [`REMEMBERED`](anabranch_core::sessions::REMEMBERED) requests in flight.
     pub fn submit(&mut self, tag: u16, args: &[u8], route: Option<u64>, token: u64) {
         let now = *self.batch_at.get_or_insert_with(|| self.cores[0].now());

@@ -2,7 +2,8 @@
 //!
 //! The event loop (tokio or mio) dials the nodes that [`Client::dials`] returns, reports ready sockets, and calls
 //! [`Client::flush`] before it waits. While any request is open, requests are numbered consecutively, except for a
-//! [`detour`]. They are kept in a window indexed by number, so that a response finds its request without hashing.
+//! [`detour`] or an acknowledgement of long responses. They are kept in a window indexed by number, so that a
+//! response finds its request without hashing.
 //!
 //! Each shard of a sharded protocol has a window of its own, with its own session, leader and response time. So a
 //! stalled shard delays only its own keys, and no two shards see the same `Req`.
@@ -668,6 +669,12 @@ impl<S: Sock> Client<S> {
         let window = &mut self.windows[index];
         if let (Some(epoch), true) = (self.epoch, window.pending.is_empty()) {
             (window.first, window.lags) = (window.first.max((epoch + now).as_micros() as u64), false);
+        }
+        if window.should_acknowledge()
+            && self.numbers_are_timestamps
+            && let Some(epoch) = self.epoch
+        {
+            window.acknowledge((epoch + now).as_micros() as u64);
         }
         let preferred = window.preferred[usize::from(role)];
         let mut ticket = Ticket { window: index, number: window.next_number() };

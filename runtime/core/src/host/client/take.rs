@@ -231,6 +231,8 @@ impl<S: Sock> Client<S> {
     fn replies(&mut self, window: usize, payload: &[u8], now: Duration) -> Result<(), WireError> {
         let mut input = Reader::new(payload);
         self.windows[window].answered_at = now;
+        self.windows[window].response_bytes =
+            self.windows[window].response_bytes.saturating_add(payload.len());
         while !input.rest().is_empty() {
             let [number @ .., _, _, kind, a, b, c, d] = input.array::<15>()?;
             let ticket = Ticket { window, number: u64::from_le_bytes(number) };

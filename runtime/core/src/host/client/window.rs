@@ -6,6 +6,9 @@ use crate::sessions::REMEMBERED;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+/// A client [acknowledges](Window::acknowledge) responses after this many bytes of them.
+const ACKNOWLEDGE_BYTES: usize = 256 << 10;
+
 /// Identifies a request within its client.
 #[derive(Clone, Copy)]
 pub(super) struct Ticket {
@@ -21,6 +24,8 @@ pub(super) struct Window {
     /// Whether request numbers serve as timestamps, and are more than [`MOST_LAG_US`](super::MOST_LAG_US) behind the
     /// clock.
     pub lags: bool,
+    /// The size of the responses since the last acknowledgement.
+    pub response_bytes: usize,
     /// The moving average of the response time.
     pub(crate) usual_ns: u64,
     /// When the last response arrived.
@@ -34,7 +39,18 @@ pub(super) struct Window {
 impl Window {
     pub fn new(session: u64, preferred: Vec<u32>, turn: u32) -> Window {
         let (pending, alarms, answered_at) = Default::default();
-        Window { session, pending, first: 1, lags: false, usual_ns: 0, answered_at, alarms, preferred, turn }
+        Window {
+            session,
+            pending,
+            first: 1,
+            lags: false,
+            response_bytes: 0,
+            usual_ns: 0,
+            answered_at,
+            alarms,
+            preferred,
+            turn,
+        }
     }
 
     pub(crate) fn next_number(&self) -> u64 {
@@ -51,6 +67,23 @@ impl Window {
     #[inline(always)]
     pub fn slot(&mut self, number: u64) -> Option<&mut Option<Pending>> {
         self.pending.get_mut(number.checked_sub(self.first)? as usize)
+    }
+
+    /// Whether replicas may keep enough responses that an acknowledgement is worthwhile.
+    #[inline(always)]
+    pub fn should_acknowledge(&self) -> bool {
+        self.response_bytes >= ACKNOWLEDGE_BYTES
+    }
+
+    /// Skips numbers, so that replicas drop the responses to completed requests: they keep only those within
+    /// [`REMEMBERED`] of the newest number. Half of that range stays free for requests that overtake the oldest open
+    /// one. Numbers are also timestamps, so the skip ends at `clock_us`.
+    #[cold]
+    pub fn acknowledge(&mut self, clock_us: u64) {
+        let length = clock_us.saturating_sub(self.first).min(REMEMBERED / 2) as usize;
+        self.pending.resize_with(length.max(self.pending.len()), || None);
+        self.advance();
+        self.response_bytes = 0;
     }
 
     /// Drops the completed requests at the front.
