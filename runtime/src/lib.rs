@@ -66,6 +66,8 @@ pub mod logging;
 #[doc(hidden)]
 pub mod members;
 #[doc(hidden)]
+pub mod memory;
+#[doc(hidden)]
 pub mod metrics;
 mod monitor;
 #[doc(hidden)]

@@ -59,6 +59,9 @@ pub struct NodeStats {
     pub slowed_cpu_ns: u64,
     /// The process's resident memory.
     pub rss_bytes: u64,
+    /// The memory limit with the least room left, if the system reports any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryStats>,
     /// The process id.
     pub pid: u32,
     /// This node's view of its peers.
@@ -137,6 +140,16 @@ pub struct DiskStats {
     pub busy_ms: u64,
     /// Whether the WAL is stored in the log service (`storage`).
     pub in_log: bool,
+}
+
+/// A limit on the memory of a node's process, cgroup or machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemoryStats {
+    /// The limit.
+    pub limit_bytes: u64,
+    /// The use by all processes under the limit, without the page cache.
+    pub used_bytes: u64,
 }
 
 /// Calls of one name that keep failing.
@@ -389,6 +402,10 @@ impl NodeStats {
         put("anabranch_alarms", "gauge", &[("", &self.alarms.len())]);
         put("anabranch_warnings", "gauge", &[("", &self.warnings.len())]);
         put("anabranch_lag_seconds", "gauge", &[("", &seconds(self.lag_ms))]);
+        if let Some(memory) = &self.memory {
+            put("anabranch_memory_limit_bytes", "gauge", &[("", &memory.limit_bytes)]);
+            put("anabranch_memory_used_bytes", "gauge", &[("", &memory.used_bytes)]);
+        }
         if let Some(disk) = &self.disk {
             put("anabranch_disk_waiting_bytes", "gauge", &[("", &disk.waiting_bytes)]);
             put("anabranch_disk_busy_seconds", "gauge", &[("", &seconds(disk.busy_ms))]);
@@ -590,6 +607,7 @@ mod tests {
         let stats = NodeStats {
             node: "a.0".into(),
             responses: vec![ResponseStats { request: "put".into(), outcome: "reply".into(), responses }],
+            memory: Some(MemoryStats { limit_bytes: 8, used_bytes: 6 }),
             table_rows: [("kept".to_string(), 5)].into(),
             peers: vec![PeerStats { queued_bytes: 7, ..peer("b.0") }],
             counters: Counters { requests_in: 3, queued_peak: 9, ..Counters::default() },
@@ -601,6 +619,8 @@ mod tests {
             "# TYPE anabranch_requests_in_total counter\nanabranch_requests_in_total{node=\"a.0\"} 3\n",
             "# TYPE anabranch_queued_peak gauge\nanabranch_queued_peak{node=\"a.0\"} 9\n",
             "anabranch_peer_queued_bytes{node=\"a.0\",peer=\"b.0\"} 7\n",
+            "anabranch_memory_limit_bytes{node=\"a.0\"} 8\n",
+            "anabranch_memory_used_bytes{node=\"a.0\"} 6\n",
             "anabranch_replica_lag_records{node=\"a.0\"} 4\n",
             "anabranch_responses_total{node=\"a.0\",request=\"put\",outcome=\"reply\"} 9\n",
             "seconds_bucket{node=\"a.0\",request=\"put\",outcome=\"reply\",le=\"0.0005\"} 3\n",

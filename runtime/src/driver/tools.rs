@@ -8,6 +8,7 @@
 use super::Driver;
 use crate::calls::Calling;
 use crate::data_dir::Store;
+use crate::memory::Memory;
 use crate::metrics::{NodeStats, PeerStats, ResponseStats, Usage};
 use anabranch_core::data::Schema;
 use anabranch_core::host::PeerStatus;
@@ -139,6 +140,7 @@ impl Driver {
         if let Some(store) = store {
             (counters.log_writes, counters.syncs) = store.writes_and_syncs();
         }
+        let memory = Memory::latest();
         let mut stats = NodeStats {
             node: self.name.clone(),
             version: self.version.clone(),
@@ -153,6 +155,7 @@ impl Driver {
             worker,
             worker_cpu_us: worker.map_or(0, |_| thread_cpu_us),
             rss_bytes,
+            memory: memory.stats(),
             pid: std::process::id(),
             peers: seen.iter().filter(|seen| !seen.absent).map(peer).collect(),
             absent: seen.iter().filter(|seen| seen.absent).map(|seen| seen.name.to_string()).collect(),
@@ -173,6 +176,7 @@ impl Driver {
                 .chain(self.host.outside.security.warning())
                 .chain(self.host.outside.calling.as_ref().and_then(Calling::warning))
                 .chain(self.host.outside.store.as_ref().and_then(Store::warning))
+                .chain(memory.warning())
                 .collect(),
             replica: None,
             counters,
