@@ -161,6 +161,76 @@ fn nodes_are_killed_and_come_back() {
     ask(&mut connect(port), "GET n\r\nINCR n\r\n", "$2\r\n61\r\n:62\r\n");
 }
 
+const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.\r\n";
+
+/// Sends a command until its reply is the line `reply`.
+fn ask_until(socket: &TcpStream, request: &str, reply: &str) {
+    let (mut reader, mut writer) = (BufReader::new(socket), socket);
+    for _ in 0..1000 {
+        let mut line = String::new();
+        writer.write_all(request.as_bytes()).expect("it reads");
+        reader.read_line(&mut line).expect("it responds");
+        if line == reply {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    panic!("{request} never got {reply}");
+}
+
+/// Writes 3 MB under the key `large`.
+fn write_large(socket: &mut TcpStream) {
+    let value = "v".repeat(3_000_000);
+    ask(socket, &format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n$3000000\r\n{value}\r\n"), "+OK\r\n");
+}
+
+#[test]
+fn a_full_store_refuses_writes_until_keys_are_deleted_or_expire() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (_running, port, _) = start_with(&dir.path().join("kv"), &["--nodes", "1", "--maxmemory", "1MiB"]);
+    let (mut socket, mut early) = (connect(port), connect(port));
+    ask(&mut early, "MULTI\r\nSET k 2\r\n", "+OK\r\n+QUEUED\r\n");
+    ask_until(&socket, "SET k 1\r\n", "+OK\r\n");
+    write_large(&mut socket);
+    ask_until(&socket, "SET k 1\r\n", &format!("-{OOM}"));
+    ask(&mut early, "EXEC\r\n", &format!("-EXECABORT Transaction discarded because of: {OOM}"));
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
+    ask(&mut socket, "MULTI\r\nSADD s m\r\nEXEC\r\n", &format!("+OK\r\n-{OOM}{aborted}"));
+    ask(&mut socket, "RESET\r\nGET k\r\nINCR k\r\n", &format!("+RESET\r\n$1\r\n1\r\n-{OOM}"));
+    ask(&mut socket, "MULTI\r\nDEL k\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+    ask(&mut socket, "DEL large\r\n", ":1\r\n");
+    ask_until(&socket, "SET k 1\r\n", "+OK\r\n");
+
+    write_large(&mut socket);
+    ask_until(&socket, "SET k 1\r\n", &format!("-{OOM}"));
+    ask(&mut socket, "PEXPIRE large 200\r\n", ":1\r\n");
+    ask_until(&socket, "SET k 1\r\n", "+OK\r\n");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_memory_limit_causes_a_warning_and_limits_the_data() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let dir = parent.path().join("kv");
+    let (_running, port, nodes) = start_with(&dir, &["--nodes", "1"]);
+    let mut socket = connect(port);
+    ask_until(&socket, "SET k 1\r\n", "+OK\r\n");
+    write_large(&mut socket);
+    let warns = || {
+        let status = Command::new(BIN).arg("status").arg(dir.join("kv.toml")).output().expect("it starts");
+        String::from_utf8_lossy(&status.stdout).contains("RLIMIT_AS")
+    };
+    assert!(!warns());
+    // The replica survives this limit, because its allocator has already mapped what it needs.
+    let (_, pid) = nodes.iter().find(|(node, _)| node == "replica.0").expect("a replica");
+    let limited = Command::new("prlimit").args(["--pid", pid.as_str(), "--as=16777216:"]).status();
+    assert!(limited.expect("there is a `prlimit`").success());
+    ask_until(&socket, "SET k 1\r\n", &format!("-{OOM}"));
+    assert!(warns());
+    ask(&mut socket, "FLUSHALL\r\n", "+OK\r\n");
+    ask_until(&socket, "SET k 1\r\n", "+OK\r\n");
+}
+
 #[test]
 fn a_backup_is_restored() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-backup");

@@ -459,6 +459,14 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
+/// Parses a whole number of `MiB`, `GiB`, `MB` or `GB`.
+pub fn parse_size(text: &str) -> Option<u64> {
+    let units = [("MiB", 1 << 20), ("GiB", 1 << 30), ("MB", 1_000_000), ("GB", 1_000_000_000)];
+    units.into_iter().find_map(|(unit, size): (&str, u64)| {
+        text.strip_suffix(unit)?.trim_end().parse::<u32>().ok().map(|count| u64::from(count) * size)
+    })
+}
+
 /// Formats a duration, such as `3 min`.
 pub fn time(ms: u64) -> String {
     match ms / 1000 {

@@ -15,7 +15,7 @@ use anabranch::embed::LocalCluster;
 use anabranch::logging::{self, Stream};
 use anabranch::wal::sync_directories;
 use anabranch_kv::backup::Store;
-use anabranch_kv::proxy;
+use anabranch_kv::proxy::{self, MaxMemory};
 use anabranch_kv::session::Order;
 use anyhow::{Context, anyhow};
 use directory::{
@@ -74,6 +74,7 @@ pub fn run(args: &Kv) -> Result {
         durable: args.dir.is_some(),
         password: password(args.password_file.as_ref())?.map(Arc::from),
         order: if args.order.as_deref() == Some("shard") { Order::Shard } else { Order::Connection },
+        max_memory: max_memory(args),
         // A store's own directory has its list of shards.
         reassign: args.reassign || args.deployment.is_empty(),
         format: args.format,
@@ -150,6 +151,17 @@ pub fn run(args: &Kv) -> Result {
         }
     });
     opened.and(ended)
+}
+
+fn max_memory(args: &Kv) -> MaxMemory {
+    let all = args.nodes * args.shards;
+    match args.maxmemory {
+        Some(0) => MaxMemory::Unlimited,
+        Some(bytes) => MaxMemory::Bytes(bytes),
+        None if !args.deployment.is_empty() => MaxMemory::Detected { per_host: 1, per_process: 1 },
+        None if args.memory => MaxMemory::Detected { per_host: all, per_process: all },
+        None => MaxMemory::Detected { per_host: all, per_process: args.workers.map_or(1, |_| args.nodes) },
+    }
 }
 
 /// Checks that `groups` are all shards of one store, in order, because keys are assigned by shard position. The shard
@@ -262,6 +274,7 @@ struct Proxy {
     durable: bool,
     password: Option<Arc<[u8]>>,
     order: Order,
+    max_memory: MaxMemory,
     reassign: bool,
     format: Format,
 }
@@ -300,7 +313,8 @@ impl Proxy {
                 format!("ready: connect with `redis-cli -p {port}`; Ctrl-C stops the store\n"),
             ),
         }
-        proxy::serve_in_order(listener, shards, self.durable, self.password, self.order).await;
+        proxy::serve_in_order(listener, shards, self.durable, self.password, self.order, self.max_memory)
+            .await;
         Ok(())
     }
 }

@@ -354,6 +354,9 @@ fn unexpected(line: &str) -> Error {
                 "it is another server than `anabranch kv`\n  help: name the store's `--port`",
             );
         }
+        line if line.starts_with("OOM") => {
+            "\n  help: give the replicas more memory, or raise the store's `--maxmemory`"
+        }
         line if line.starts_with("NOAUTH") => "\n  help: name its `--password-file`",
         _ => "",
     };

@@ -34,7 +34,7 @@ commands! {
     Time 1, ExpireTime 2, PExpireTime 2, RenameNx 3, SUnionStore -3, SInterStore -3, SDiffStore -3,
     SubStr 4, SInterCard -3, IncrByFloat 3, HIncrByFloat 4, Reply 0, SPop -2,
     BackupStart 2, BackupKeep 3, BackupRead 3,
-    Placement 0, Place 0, IncrByIfExists 0,
+    Placement 0, Place 0, IncrByIfExists 0, Memory 0,
 }
 
 impl Op {
@@ -120,7 +120,16 @@ impl Op {
                 | SubStr
                 | SInterCard
                 | Placement
+                | Memory
         )
+    }
+    /// Whether a full store refuses the command. Redis flags these `denyoom`.
+    pub(crate) fn adds_data(self) -> bool {
+        use Op::*;
+        matches!(self, Set | SetNx | SetEx | PSetEx | GetSet | MSet | MSetNx | Append)
+            || matches!(self, Incr | Decr | IncrBy | DecrBy | IncrByFloat | IncrByIfExists)
+            || matches!(self, HSet | HMSet | HSetNx | HIncrBy | HIncrByFloat)
+            || matches!(self, SAdd | SUnionStore | SInterStore | SDiffStore)
     }
     /// Whether repeating the command can produce a long reply each time, so that the limit on reply size applies.
     /// `SPOP` can, if the set is copied again each time. `Versions` is exempt: its reply is shorter than its request,
@@ -165,7 +174,7 @@ impl Op {
         use Op::*;
         match self {
             Exec | Reply | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | BackupStart
-            | BackupKeep | BackupRead | Time | SInterCard | Placement | Place => (0, 1),
+            | BackupKeep | BackupRead | Time | SInterCard | Placement | Place | Memory => (0, 1),
             Versions | MGet | Del | Unlink | Exists | Touch | SUnion | SInter | SDiff | SUnionStore
             | SInterStore | SDiffStore => (usize::MAX, 1),
             MSet | MSetNx => (usize::MAX, 2),

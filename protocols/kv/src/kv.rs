@@ -17,6 +17,7 @@ use anabranch::Data;
 use anabranch::core::data::StableHasher;
 use anabranch::core::machine::{Machine, PIECE, Pieces, whole};
 use anabranch::core::wire::{Reader, WireError, put_varint, varint_len};
+use anabranch::memory::Memory;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -84,8 +85,8 @@ pub struct Unit {
     pub commands: Vec<u8>,
     /// Whether any of the commands is not [read-only](Op::reads).
     pub writes: bool,
-    /// Whether the unit has a `BACKUPREAD`. It then gets its own batch, because other reads may need to go through the
-    /// log.
+    /// Whether the unit has a `BACKUPREAD` or `Memory`. It then gets its own batch, because other reads may need to go
+    /// through the log.
     pub backup: bool,
     /// The shard that owns the commands' keys.
     pub shard: usize,
@@ -96,7 +97,7 @@ impl Unit {
     pub fn push(&mut self, op: Op, args: &[&[u8]]) {
         self.count += 1;
         self.writes |= !op.reads();
-        self.backup |= op == Op::BackupRead;
+        self.backup |= matches!(op, Op::BackupRead | Op::Memory);
         commands::write(op, args, &mut self.commands);
     }
     /// The unit's encoded size in bytes.
@@ -139,6 +140,40 @@ impl Value {
             Value::Set(_) => "set",
         }
     }
+    /// The estimated memory use, without the key.
+    fn weight(&self) -> i64 {
+        match self {
+            Value::Text(text) => text.len() as i64,
+            Value::Hash(fields) => {
+                COLLECTION_BYTES + fields.iter().map(|((_, name), value)| weight(name, value)).sum::<i64>()
+            }
+            Value::Set(members) => {
+                COLLECTION_BYTES + members.iter().map(|((_, name), ())| weight(name, &[])).sum::<i64>()
+            }
+        }
+    }
+}
+
+/// The estimated overhead of a row in a [`Sorted`], and of the root of a hash or set.
+const ROW_BYTES: i64 = 150;
+const COLLECTION_BYTES: i64 = 300;
+
+/// The estimated memory use of a key, field, member or expiry time.
+fn weight(name: &[u8], value: &[u8]) -> i64 {
+    ROW_BYTES + (name.len() + value.len()) as i64
+}
+
+/// Writes a field, and adds the change in memory use to `weights`. Returns whether the field is new.
+fn insert_field(fields: &mut Sorted<Bytes>, name: &[u8], value: Bytes, weights: &mut i64) -> bool {
+    *weights += weight(name, &value);
+    let old = fields.insert(place(name), value);
+    *weights -= old.as_ref().map_or(0, |old| weight(name, old));
+    old.is_none()
+}
+
+/// Removes members from a set, and returns their weight.
+fn remove_members(set: &mut Sorted<()>, members: &[&[u8]]) -> i64 {
+    members.iter().filter_map(|member| set.remove(place(member)).map(|()| weight(member, &[]))).sum()
 }
 
 #[derive(Clone, Debug)]
@@ -156,6 +191,8 @@ pub struct KvStore {
     now: u64,
     changes: u64,
     keys: Sorted<Entry>,
+    /// The estimated memory use of `keys` and `due`. No command in the log depends on it.
+    weight: i64,
     /// The keys that expire, ordered by expiry time.
     due: Sorted<()>,
     /// Collects the rows of `due` while a snapshot loads. Sorting once at the end is faster than inserting each.
@@ -231,7 +268,8 @@ impl Machine for KvStore {
         let outcome = each(&command.batch, |op, args, out| {
             ahead.step(&self.keys);
             // Backups are exempt, because they record each key's expiry time.
-            reads &= op.reads() && (!is_due || matches!(op, Op::Backup | Op::BackupRead | Op::Placement));
+            reads &= op.reads()
+                && (!is_due || matches!(op, Op::Backup | Op::BackupRead | Op::Placement | Op::Memory));
             if !reads {
                 return;
             }
@@ -307,7 +345,9 @@ impl Machine for KvStore {
             if due != 0 {
                 self.loaded_due.push((due, key.clone(), ()));
             }
-            Some((place(&key).0, key, Entry { value: value.into_value()?, due, version }))
+            let value = value.into_value()?;
+            self.weight += weight(&key, &[]) * (1 + i64::from(due != 0)) + value.weight();
+            Some((place(&key).0, key, Entry { value, due, version }))
         }));
         bytes.len() - left
     }
@@ -631,6 +671,11 @@ impl KvStore {
         self.keys.is_empty()
     }
 
+    /// The estimated memory use of the keys and values, in bytes.
+    pub fn data_bytes(&self) -> u64 {
+        self.weight.max(0) as u64
+    }
+
     /// Encodes the snapshot header: the time and the change counter.
     fn head(&self) -> Vec<u8> {
         let mut head = Vec::new();
@@ -702,10 +747,15 @@ impl KvStore {
 
     /// Writes a key, and replaces any previous value.
     fn put(&mut self, key: &[u8], value: Value, due: u64) {
+        self.weight += value.weight();
+        self.attach(key, value, due);
+    }
+    /// Like `put`, for a value whose weight is already counted. Weighing a hash or set takes linear time.
+    fn attach(&mut self, key: &[u8], value: Value, due: u64) {
         self.changes += 1;
-        let entry = Entry { value, due, version: self.changes };
-        let old = self.keys.insert(place(key), entry).map_or(0, |old| old.due);
-        self.reschedule(key, old, due);
+        let old = self.keys.insert(place(key), Entry { value, due, version: self.changes });
+        self.weight += old.as_ref().map_or(weight(key, &[]), |old| -old.value.weight());
+        self.reschedule(key, old.map_or(0, |old| old.due), due);
     }
     fn put_text(&mut self, key: &[u8], text: &[u8], due: u64) {
         self.put(key, Value::Text(own(text)), due);
@@ -726,7 +776,14 @@ impl KvStore {
         self.put(key, Value::Text(text), due);
     }
     fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        let old = self.detach(key)?;
+        self.weight -= old.value.weight();
+        Some(old)
+    }
+    /// Like `remove`, but the value's weight stays counted.
+    fn detach(&mut self, key: &[u8]) -> Option<Entry> {
         let old = self.keys.remove(place(key))?;
+        self.weight -= weight(key, &[]);
         self.changes += 1;
         self.reschedule(key, old.due, 0);
         Some(old)
@@ -735,6 +792,7 @@ impl KvStore {
         if old == due {
             return;
         }
+        self.weight += weight(key, &[]) * (i64::from(due != 0) - i64::from(old != 0));
         if old != 0 {
             self.due.remove((old, key));
         }
@@ -755,6 +813,7 @@ impl KvStore {
     /// empty.
     fn open(&mut self, key: &[u8], empty: Value) -> &mut Value {
         if self.entry(key).is_none() {
+            self.weight += weight(key, &[]) + empty.weight();
             self.keys.insert(place(key), Entry { value: empty, due: 0, version: 0 });
         }
         self.changes += 1;
@@ -776,7 +835,18 @@ impl KvStore {
     }
 
     fn set_field(&mut self, key: &[u8], field: &[u8], value: Bytes) -> Done<bool> {
-        Ok(self.open_hash(key)?.insert(place(field), value).is_none())
+        let mut change = 0;
+        let is_new = insert_field(self.open_hash(key)?, field, value, &mut change);
+        self.weight += change;
+        Ok(is_new)
+    }
+    /// Returns how many of the members are new.
+    fn add_members(&mut self, key: &[u8], members: &[&[u8]]) -> Done<usize> {
+        let set = self.open_set(key)?;
+        let new = members.iter().filter(|member| set.insert(place(member), ()).is_none());
+        let (count, added) = new.fold((0, 0), |(count, sum), member| (count + 1, sum + weight(member, &[])));
+        self.weight += added;
+        Ok(count)
     }
     /// Adds `changes` to the change counter, and updates the key's version. Each field or member must count as one
     /// change, because existing logs contain versions that were computed this way.
@@ -788,16 +858,16 @@ impl KvStore {
             entry.version = self.changes;
         }
     }
-    /// Lets `take` remove members from a set, and returns how many it removed. Looks up the key once, since it may be
-    /// long.
-    fn shrink(&mut self, key: &[u8], take: impl FnOnce(&mut Sorted<()>, &mut u64)) -> Done<usize> {
+    /// Lets `take` remove members from a set and report their weight. Returns how many it removed. Looks up the key
+    /// once, since it may be long.
+    fn shrink(&mut self, key: &[u8], take: impl FnOnce(&mut Sorted<()>, &mut u64) -> i64) -> Done<usize> {
         let members = match self.keys.get_mut(place(key)).map(|entry| &mut entry.value) {
             Some(Value::Set(members)) => members,
             Some(_) => return Err(WRONG_TYPE.into()),
             None => &mut Sorted::new(),
         };
         let before = members.len();
-        take(members, &mut self.rng);
+        self.weight -= take(members, &mut self.rng);
         let left = members.len();
         self.count_changes(key, before - left);
         if left == 0 {
@@ -977,6 +1047,8 @@ impl KvStore {
                 out.ok();
             }
             (Op::BackupRead, _) => return Err("TRYAGAIN not done: send BACKUPREAD by itself".into()),
+            // The reply differs between replicas, so only `ask` gives it.
+            (Op::Memory, _) => return Err(MALFORMED.into()),
             _ if op.reads() => self.read(op, args, out)?,
             (Op::Exec, [watched, commands @ ..]) => self.transact(watched, commands, out)?,
             (Op::Set, [key, value]) => {
@@ -1059,15 +1131,15 @@ impl KvStore {
                 out.int(equal.into());
             }
             (Op::Rename, [from, to]) => {
-                let entry = self.remove(from).ok_or("ERR no such key")?;
-                self.put(to, entry.value, entry.due);
+                let entry = self.detach(from).ok_or("ERR no such key")?;
+                self.attach(to, entry.value, entry.due);
                 out.ok();
             }
             (Op::RenameNx, [from, to]) => {
                 self.entry(from).ok_or("ERR no such key")?;
                 let free = self.entry(to).is_none();
-                if free && let Some(entry) = self.remove(from) {
-                    self.put(to, entry.value, entry.due);
+                if free && let Some(entry) = self.detach(from) {
+                    self.attach(to, entry.value, entry.due);
                 }
                 out.int(free.into());
             }
@@ -1083,6 +1155,7 @@ impl KvStore {
                 }
                 self.keys = Sorted::new();
                 self.due = Sorted::new();
+                self.weight = 0;
                 out.ok();
             }
             (Op::Place, [expected, new]) => {
@@ -1122,11 +1195,12 @@ impl KvStore {
                 out.int(expires.into());
             }
             (Op::HSet | Op::HMSet, [key, pairs @ ..]) if pairs.len() % 2 == 0 && !pairs.is_empty() => {
-                let fields = self.open_hash(key)?;
+                let (fields, mut change) = (self.open_hash(key)?, 0);
                 let added = pairs
                     .chunks(2)
-                    .filter(|pair| fields.insert(place(pair[0]), own(pair[1])).is_none())
+                    .filter(|pair| insert_field(fields, pair[0], own(pair[1]), &mut change))
                     .count();
+                self.weight += change;
                 self.count_changes(key, pairs.len() / 2 - 1);
                 if op == Op::HSet { out.count(added) } else { out.ok() }
             }
@@ -1141,10 +1215,17 @@ impl KvStore {
                 let mut gone = 0;
                 if !self.fields(key)?.is_empty() {
                     let fields = self.open_hash(key)?;
-                    gone = names.iter().filter(|name| fields.remove(place(name)).is_some()).count();
+                    let mut freed = 0;
+                    for name in names {
+                        if let Some(value) = fields.remove(place(name)) {
+                            gone += 1;
+                            freed += weight(name, &value);
+                        }
+                    }
                     if fields.is_empty() {
                         self.remove(key);
                     }
+                    self.weight -= freed;
                 }
                 out.count(gone);
             }
@@ -1164,25 +1245,25 @@ impl KvStore {
                 self.set_field(key, field, sum)?;
             }
             (Op::SAdd, [key, members @ ..]) if !members.is_empty() => {
-                let set = self.open_set(key)?;
-                out.count(members.iter().filter(|member| set.insert(place(member), ()).is_none()).count());
+                out.count(self.add_members(key, members)?);
                 self.count_changes(key, members.len() - 1);
             }
             (Op::SRem, [key, members @ ..]) => {
-                out.count(
-                    self.shrink(key, |set, _| {
-                        members.iter().for_each(|member| _ = set.remove(place(member)))
-                    })?,
-                );
+                out.count(self.shrink(key, |set, _| remove_members(set, members))?);
             }
             (Op::SPop | Op::SPopByHash, [key]) => {
                 let rng = next_random(&mut self.rng);
-                self.shrink(key, |set, _| out.maybe(pop(op, set, rng)))?;
+                self.shrink(key, |set, _| {
+                    let member = pop(op, set, rng);
+                    out.maybe(member.as_ref());
+                    member.map_or(0, |member| weight(&member, &[]))
+                })?;
             }
             (Op::SPop | Op::SPopByHash, [key, count]) => {
-                let (count, mut popped) = (natural(count)? as usize, Vec::new());
+                let (count, mut popped) = (natural(count)? as usize, Vec::<Bytes>::new());
                 self.shrink(key, |set, rng| {
-                    popped.extend(from_fn(|| pop(op, set, next_random(rng))).take(count))
+                    popped.extend(from_fn(|| pop(op, set, next_random(rng))).take(count));
+                    popped.iter().map(|member| weight(member, &[])).sum()
                 })?;
                 out.set(popped.len());
                 popped.iter().for_each(|member| out.bulk(member));
@@ -1204,8 +1285,8 @@ impl KvStore {
                     self.members(to)?;
                 }
                 if there && from != to {
-                    self.shrink(from, |set, _| _ = set.remove(place(member)))?;
-                    self.open_set(to)?.insert(place(member), ());
+                    self.shrink(from, |set, _| remove_members(set, &[*member]))?;
+                    self.add_members(to, &[*member])?;
                 }
                 out.int(there.into());
             }
@@ -1274,6 +1355,10 @@ impl KvStore {
             (Op::Placement, []) => {
                 let slots = self.keys.iter().take(1000).map(|((_, key), _)| crate::slot::slot(key) as u64);
                 (self.placement.clone(), Vec::from_iter(BTreeSet::from_iter(slots))).encode(&mut out.bytes);
+            }
+            (Op::Memory, []) => {
+                let (host, process) = Memory::latest().lowest_limits();
+                (self.data_bytes(), host, process).encode(&mut out.bytes);
             }
             (Op::DbSize, []) => out.count(self.keys.len()),
             (Op::HGet, [key, field]) => out.maybe(self.fields(key)?.get(place(field))),

@@ -7,6 +7,10 @@
 //!   as long as its requests overlap, and outcomes can be large.
 //! - Read-only units have separate lanes to the replicas, which respond without using a log slot.
 
+mod memory;
+
+pub use memory::MaxMemory;
+
 use crate::kv::{Command, Outcome, Unit};
 use crate::placement::Placement;
 use crate::resp::REQUEST_BYTES;
@@ -18,6 +22,7 @@ use anabranch::core::node::Protocol;
 use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use bytes::{Buf, BytesMut};
+use memory::Gauge;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -186,22 +191,25 @@ pub async fn serve(
     durable: bool,
     password: Option<Arc<[u8]>>,
 ) {
-    serve_in_order(listener, shards, durable, password, Order::default()).await;
+    serve_in_order(listener, shards, durable, password, Order::default(), MaxMemory::Unlimited).await;
 }
 
-/// [`serve`] with a choice of the order in which pipelined commands take effect.
+/// [`serve`] with a choice of the order in which pipelined commands take effect, and a limit on each shard's data. The
+/// limit needs [read lanes](Lanes::reads).
 pub async fn serve_in_order(
     listener: TcpListener,
     shards: Vec<Lanes<impl Lane>>,
     durable: bool,
     password: Option<Arc<[u8]>>,
     order: Order,
+    max_memory: MaxMemory,
 ) {
     let several = shards.len() > 1;
     let store = |(number, lanes)| {
-        Shard::new(lanes, if several { format!(" in group {number}") } else { String::new() })
+        Shard::new(lanes, if several { format!(" in group {number}") } else { String::new() }, max_memory)
     };
     let shard_queues: Arc<[Shard]> = shards.into_iter().enumerate().map(store).collect();
+    let full: Arc<[_]> = shard_queues.iter().map(|shard| shard.is_full.clone()).collect();
     let (mut clients, usage) =
         (0, Arc::new(Usage { max_clients: max_clients(shard_queues.len()), ..Usage::default() }));
     loop {
@@ -214,7 +222,9 @@ pub async fn serve_in_order(
                     continue;
                 };
                 clients += 1;
-                let session = Session::new(clients, durable).with_password(password.clone());
+                let session = Session::new(clients, durable)
+                    .with_password(password.clone())
+                    .with_full_flags(full.clone());
                 let (session, shard_queues) =
                     (session.with_shards(shard_queues.len()).with_order(order), shard_queues.clone());
                 tokio::spawn(async move {
@@ -310,18 +320,25 @@ struct Shard {
     backups: Semaphore,
     /// Number of long units that have failed.
     failed: AtomicUsize,
+    is_full: Arc<AtomicBool>,
+    gauge: Option<Arc<Gauge>>,
 }
 
 impl Shard {
-    fn new(lanes: Lanes<impl Lane>, label: String) -> Shard {
-        let store = Shard {
+    fn new(lanes: Lanes<impl Lane>, label: String, max_memory: MaxMemory) -> Shard {
+        let mut store = Shard {
             label,
             reads: (!lanes.reads.is_empty()).then(Arc::default),
             log: Arc::default(),
             long_budget: Semaphore::new(LONG_BYTES),
             backups: Semaphore::new(1),
             failed: AtomicUsize::new(0),
+            is_full: Arc::default(),
+            gauge: None,
         };
+        store.gauge = store.reads.clone().filter(|_| max_memory != MaxMemory::Unlimited).map(|reads| {
+            Gauge::start(max_memory, store.label.clone(), store.log.clone(), reads, store.is_full.clone())
+        });
         for lane in lanes.log {
             tokio::spawn(run_lane(store.log.clone(), lane, store.label.clone()));
         }
@@ -332,6 +349,15 @@ impl Shard {
     }
 
     async fn submit(&self, unit: Unit) -> Result<Bytes, CallError<Bytes>> {
+        let gauge = self.gauge.as_ref().filter(|_| unit.writes);
+        let replies = self.execute(unit).await;
+        if let Some(gauge) = gauge {
+            gauge.after_write().await;
+        }
+        replies
+    }
+
+    async fn execute(&self, unit: Unit) -> Result<Bytes, CallError<Bytes>> {
         if let (false, Some(reads)) = (unit.writes, &self.reads) {
             let _turn = if unit.backup { Some(self.backups.acquire().await) } else { None };
             match reads.submit(unit.clone()).await {

@@ -14,6 +14,7 @@ use crate::slot::{shard, slot};
 use anabranch::Bytes;
 use anabranch::Data;
 use anabranch::core::wire::Reader;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Once};
 
 /// The Redis version reported to clients. The tests compare replies with that version.
@@ -38,6 +39,8 @@ const LOCAL_COMMANDS: [(&str, i8); 17] = [
 /// The reply to data commands after a refused `SELECT`.
 const NO_DATABASE: &str = "ERR this connection asked for another database, and the store has only database 0: \
                            configure the client for it, or send SELECT 0";
+/// The reply to a command that would add data to a full shard, in Redis' wording.
+const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// The commands that load or run scripts.
 const SCRIPTING: [&str; 7] = ["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "script"];
 
@@ -90,6 +93,8 @@ pub struct Session {
     select_refused: bool,
     /// The number of shards; 0 also means one.
     shards: usize,
+    /// By shard: whether it is full.
+    full: Arc<[Arc<AtomicBool>]>,
     /// The shard selected by `SHARD`, for commands without keys.
     chosen: Option<usize>,
     /// Size of the replies computed for transactions since the last yield. They cost as much time as replies that are
@@ -127,6 +132,7 @@ struct Transaction {
     bytes: usize,
     /// Whether a queued command was invalid, so that `EXEC` must abort.
     broken: bool,
+    adds_data: bool,
 }
 
 impl Session {
@@ -148,6 +154,21 @@ impl Session {
     /// Sets the order of pipelined commands. With [`Order::Shard`], use [`Session::units`] and [`Session::all_ended`].
     pub fn with_order(self, order: Order) -> Session {
         Session { order, ..self }
+    }
+
+    /// Sets the flags, by shard, that make the session refuse commands that add data.
+    pub fn with_full_flags(self, full: Arc<[Arc<AtomicBool>]>) -> Session {
+        Session { full, ..self }
+    }
+
+    fn is_full(&self, shard: usize) -> bool {
+        self.full.get(shard).is_some_and(|is_full| is_full.load(Relaxed))
+    }
+
+    /// Like `shard`, but also refuses to add data to a full shard.
+    fn admit(&mut self, op: Op, args: &[&[u8]], within: bool) -> Result<usize, &'static str> {
+        let shard = self.shard(op, args, within)?;
+        if self.is_full(shard) && op.adds_data() { Err(OUT_OF_MEMORY) } else { Ok(shard) }
     }
 
     /// Returns the shard for a command, or the error to reply with. With several shards, all keys must share a hash
@@ -232,7 +253,7 @@ impl Session {
             let op = op.filter(|_| !self.needs_auth());
             let next = match op {
                 Some(op) if self.transaction.is_none() => {
-                    let shard = self.shard(op, args, false);
+                    let shard = self.admit(op, args, false);
                     // A command for another shard, or an invalid one, waits until the open unit has completed.
                     if self.unit.count > 0
                         && shard != Ok(self.unit.shard)
@@ -428,7 +449,7 @@ impl Session {
                 let turn = (std::mem::take(&mut self.out.bytes), self.aside_bytes);
                 let fresh =
                     Session::new(self.id, self.durable).with_shards(self.shards).with_order(self.order);
-                *self = fresh.with_password(self.password.take());
+                *self = fresh.with_password(self.password.take()).with_full_flags(self.full.clone());
                 (self.out.bytes, self.aside_bytes) = turn;
                 self.out.simple("RESET");
             }
@@ -472,7 +493,7 @@ impl Session {
             }
             (upper, _) if self.transaction.is_none() => self.run_local(upper, name, args),
             _ => {
-                let shard = op.map_or(Ok(0), |op| self.shard(op, args, true));
+                let shard = op.map_or(Ok(0), |op| self.admit(op, args, true));
                 let reply = if op.is_none() { self.aside(name, args) } else { None };
                 // Redis finds extra arguments of PING only when it executes the transaction.
                 let later =
@@ -500,6 +521,7 @@ impl Session {
                         commands::write(op, args, &mut command);
                         transaction.bytes += command.len() + KEPT_BYTES;
                         transaction.commands.push(command);
+                        transaction.adds_data |= op.adds_data();
                         self.out.simple("QUEUED");
                     }
                     (Some(_), _) => {
@@ -556,6 +578,9 @@ impl Session {
         self.discard();
         if transaction.broken {
             return self.out.error("EXECABORT Transaction discarded because of previous errors.");
+        }
+        if transaction.adds_data && self.is_full(self.unit.shard) {
+            return self.out.error(&format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
         }
         let commands = transaction.commands.iter().map(Vec::as_slice);
         let args: Vec<&[u8]> = [watched.as_slice()].into_iter().chain(commands).collect();

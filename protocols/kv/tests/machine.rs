@@ -75,6 +75,7 @@ fn replicas_agree_with_and_without_a_snapshot() {
             let commands: Vec<(Op, &[&str])> = commands.iter().map(|(op, args)| (*op, &args[..])).collect();
             let command = batch(now, &commands);
             assert_eq!(store.apply(slot, &command), twin.apply(slot, &command));
+            assert_eq!(store.data_bytes(), twin.data_bytes(), "a snapshot is weighed afresh: {commands:?}");
             most = most.max(store.len());
             match rng.below(50) {
                 0 => twin = KvStore::load(&store.save()).expect("an image that was saved"),
@@ -86,6 +87,8 @@ fn replicas_agree_with_and_without_a_snapshot() {
             }
         }
         assert!(most > 3 && copies.len() > 3, "{most} keys, {} copies", copies.len());
+        ask(&mut store, now, Op::Del, &KEYS);
+        assert_eq!(store.data_bytes(), 0);
         // Clones share only what has not changed.
         assert!(copies.iter().all(|(copy, image)| copy.save() == *image));
     }

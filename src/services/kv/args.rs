@@ -43,6 +43,9 @@ pub struct Kv {
     /// Run each shard's nodes in one process with this many threads, instead of a process for each node
     #[arg(long, value_name = "N", conflicts_with = "deployment", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub workers: Option<u32>,
+    /// Refuse writes to a shard with more data, such as 2GiB; 0 never refuses [default: from the memory limit]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub maxmemory: Option<u64>,
     /// Require clients to authenticate with the password in this file
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
@@ -64,6 +67,11 @@ pub struct Kv {
     /// Which pipelined commands of a connection keep their order: all, or those of each shard, which is much faster
     #[arg(long, value_name = "SCOPE", default_value = "connection", value_parser = ["connection", "shard"])]
     pub order: Option<String>,
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    let bytes = if text == "0" { Some(0) } else { anabranch::metrics::parse_size(text) };
+    bytes.ok_or("write 0, or a whole number of MiB, GiB, MB or GB, as in 512MiB")
 }
 
 /// The subcommands of `anabranch kv`

@@ -61,6 +61,13 @@ fn serve(port: u16, shards: &[&Deployment], is_durable: bool, order: Order) -> R
         |shard: &&Deployment| runtime.block_on(proxy::connect(anabranch_kv::protocol(false), shard));
     let lanes = shards.iter().map(connect).collect::<Result<_, _>>()?;
     let listener = runtime.block_on(tokio::net::TcpListener::bind(("127.0.0.1", port)))?;
-    runtime.block_on(proxy::serve_in_order(listener, lanes, is_durable, None, order));
+    runtime.block_on(proxy::serve_in_order(
+        listener,
+        lanes,
+        is_durable,
+        None,
+        order,
+        proxy::MaxMemory::Unlimited,
+    ));
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! The tables `[resources]` and `[roles.NAME.resources]` of a deployment file.
 
 use super::{Parser, Table, kind};
+use crate::metrics::parse_size;
 use toml_edit::Item;
 
 /// Docker refuses lower limits.
@@ -50,12 +51,7 @@ impl Parser<'_> {
     }
 
     fn memory(&mut self, found: &Item) -> Option<u64> {
-        let text = found.as_str().unwrap_or_default();
-        let units = [("MiB", 1 << 20), ("GiB", 1 << 30), ("MB", 1_000_000), ("GB", 1_000_000_000)];
-        let bytes = units.into_iter().find_map(|(unit, size): (&str, u64)| {
-            text.strip_suffix(unit)?.trim_end().parse::<u32>().ok().map(|count| u64::from(count) * size)
-        });
-        let valid = bytes.filter(|bytes| *bytes >= LEAST_MEMORY);
+        let valid = found.as_str().and_then(parse_size).filter(|bytes| *bytes >= LEAST_MEMORY);
         if valid.is_none() {
             let help =
                 "write a whole number of MiB, GiB, MB or GB, at least 6 MiB, as in `memory = \"512MiB\"`";
