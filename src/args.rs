@@ -3,6 +3,8 @@
 //! A subcommand's options are in `args.rs` beside its code. They are modules of this one, because `--help` also lists
 //! the subcommands whose code is not built into a program.
 
+#[path = "operating/backup/args.rs"]
+mod backup;
 #[path = "scaling/bench/args.rs"]
 mod bench;
 #[path = "operating/call/args.rs"]
@@ -52,6 +54,8 @@ mod replace;
 mod replay;
 #[path = "operating/rescale/args.rs"]
 mod rescale;
+#[path = "operating/restore/args.rs"]
+mod restore;
 #[path = "scaling/rewrite/args.rs"]
 mod rewrite;
 #[path = "scaling/scale/args.rs"]
@@ -65,6 +69,7 @@ mod verify;
 #[path = "services/workflows/args.rs"]
 mod workflows;
 
+pub use backup::Backup;
 pub use bench::Bench;
 pub use call::Call;
 pub use certify::Certify;
@@ -91,6 +96,7 @@ pub use read_atomic::ReadAtomic;
 pub use replace::Replace;
 pub use replay::Replay;
 pub use rescale::Rescale;
+pub use restore::Restore;
 pub use rewrite::{Effort, Rewrite};
 pub use scale::Scale;
 pub use status::Status;
@@ -194,6 +200,16 @@ pub enum Command {
     /// acknowledged writes could be lost. Run this command on the node's machine to allow the start. The protocol is
     /// notified in the node's first tick, and can recover the state from the other nodes.
     Replace(Replace),
+    /// Write the durable state of a running deployment to one archive, or verify an archive
+    ///
+    /// The archive has the state of all nodes at one moment, with every write that was acknowledged before the command
+    /// began. The nodes pause briefly, and serve while their files are copied.
+    Backup(Backup),
+    /// Found the data directories of this machine's nodes from an archive, or from a surviving replica
+    ///
+    /// Run it on each host instead of `init`, while the nodes are stopped. It overwrites no data. If it is interrupted,
+    /// run it again with the archive.
+    Restore(Restore),
     /// Add, remove or move a node while the deployment keeps serving
     ///
     /// A new node takes a member slot: a `spare` instance in the deployment file, or the slot of a removed node.

@@ -148,6 +148,8 @@ fn dispatch(command: &Command, protocols: &Protocols) -> Result {
         )),
         Command::Rescale(args) => operating::rescale::run(args, protocols),
         Command::Replace(args) => operating::replace::run(args, protocols),
+        Command::Backup(args) => operating::backup::run(args, protocols),
+        Command::Restore(args) => operating::restore::run(args, protocols),
         Command::Member(args) => operating::member::run(args, protocols),
         Command::Call(args) => operating::call::run(args, protocols),
         Command::Inspect(args) => operating::inspect::run(args, protocols),

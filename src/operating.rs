@@ -1,5 +1,6 @@
 //! Subcommands that run and operate a deployment.
 
+pub mod backup;
 pub mod call;
 #[cfg(feature = "tls")]
 pub mod certify;
@@ -16,5 +17,6 @@ pub mod place;
 pub mod platform;
 pub mod replace;
 pub mod rescale;
+pub mod restore;
 pub mod status;
 pub mod trace;

@@ -11,7 +11,7 @@ use anabranch_core::link::directory::{Directory, InvalidEntry};
 use anabranch_core::link::frame::{self, Header, Kind};
 use anabranch_core::link::hello::{self, Dialler, Hello, Refusal};
 use anabranch_core::link::version::Version;
-use anabranch_core::node::{NodeIndex, Protocol};
+use anabranch_core::node::{NodeIndex, NodePosition, Protocol};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use std::io;
@@ -87,13 +87,20 @@ impl Control {
         timeout: Duration,
     ) -> Result<Control, QueryError> {
         let name = deployment.node_name(node);
-        let layout = deployment.layout();
+        let (id, layout, to) = match node.part_role().zip(node.slot()) {
+            Some((role, slot)) => {
+                let layout = deployment.of_parts(node).layout();
+                let to = layout.index(NodePosition { role, instance: slot.into(), partition: 0 });
+                (deployment.id() ^ deployment.group_id(node), layout, to)
+            }
+            None => (deployment.id(), deployment.layout(), node.logical()),
+        };
         deployment.addresses().ok_or(QueryError::Connect(ConnectError::NoAddresses))?;
         let replicas = deployment.replicas_of(node);
         if node.slot().is_none() && replicas != [node] {
             return Control::of_primary(protocol, deployment, &replicas, timeout);
         }
-        let found = deployment.position(node).zip(deployment.address(node));
+        let found = deployment.position(node).zip(deployment.address(node.whole()));
         let (position, address) = found.ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
         let names = Names::of(deployment);
         let (located, address) = (names.all(address), names.show(address));
@@ -124,7 +131,7 @@ impl Control {
         });
         let mut control = Control { socket, input: Vec::new(), tables: tables.collect() };
         let hello = Hello {
-            deployment: deployment.id(),
+            deployment: id,
             version: Version::new(protocol, Dialler::Tool),
             layout: hello::layout_hash(&layout),
             durability: 0,
@@ -132,7 +139,7 @@ impl Control {
             slot: Default::default(),
             extent: Default::default(),
             from: Dialler::Tool,
-            to: node.logical().0,
+            to: to.0,
             incarnation: 0,
             boot: fresh_boot(),
             peer_boot: 0,
@@ -291,7 +298,17 @@ impl Control {
 
     /// Sends a query. Returns whether more data follows, and the response.
     fn ask(&mut self, question: &str) -> Result<(bool, Vec<u8>), QueryError> {
-        self.send(Kind::Ask, question.as_bytes())?;
+        self.send_query(question)?;
+        self.response()
+    }
+
+    /// The first half of [`Control::ask`], so that one thread can query many nodes at once.
+    pub(crate) fn send_query(&mut self, question: &str) -> Result<(), QueryError> {
+        Ok(self.send(Kind::Ask, question.as_bytes())?)
+    }
+
+    /// The second half of [`Control::ask`].
+    pub(crate) fn response(&mut self) -> Result<(bool, Vec<u8>), QueryError> {
         loop {
             let (kind, payload) = self.receive()?;
             match (kind, payload.split_first()) {

@@ -20,7 +20,7 @@ use anabranch_core::wal::{LogOptions, RebuildError, RecoveredHistory, is_settled
 pub(crate) use checks::*;
 pub use error::StoreError;
 pub use founding::{found, found_new_roles, founders, has_run};
-pub(crate) use nodes::{Nodes, size_line};
+pub(crate) use nodes::{Nodes, STARTS, size_line};
 pub use preflight::preflight;
 pub(crate) use program::{PROGRAM, Program};
 pub(crate) use replicas::{FOUNDERS, admit_replica};
@@ -327,6 +327,16 @@ impl Store {
     /// Starts writing the appended records.
     pub fn sync(&mut self) {
         self.wal.sync();
+    }
+
+    /// The WAL, for a backup.
+    pub(crate) fn wal(&mut self) -> &mut Wal {
+        &mut self.wal
+    }
+
+    /// The path of the data directory.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.data_dir.join(&self.node)
     }
 
     /// See [`Wal::tend`].

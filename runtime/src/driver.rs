@@ -3,6 +3,7 @@
 //! The host decides how a node behaves towards its peers, `data_dir` keeps the WAL, and a [worker](crate::worker) runs
 //! the rounds.
 
+mod backup;
 mod replica;
 mod tools;
 
@@ -402,6 +403,7 @@ pub(crate) struct Driver {
     host: Host<World>,
     remote: Remote,
     drain: Option<Drain>,
+    backup: Option<Box<backup::Backup>>,
     sampler: Sampler,
     board: Option<Arc<Board>>,
     publish_at: Duration,
@@ -481,6 +483,7 @@ impl Driver {
             host,
             remote: setting.remote,
             drain: setting.drain,
+            backup: None,
             sampler: setting.sampler,
             board: None,
             publish_at: Duration::ZERO,
@@ -597,7 +600,8 @@ impl Driver {
         if shared.stop.load(Ordering::Acquire) && self.host.outside.replica.is_none() {
             self.host.stop(now);
         }
-        for (call, answer) in self.host.outside.calling.as_ref().map(Calling::answers).unwrap_or_default() {
+        let calling = self.host.outside.calling.as_ref().filter(|_| !self.host.is_frozen());
+        for (call, answer) in calling.map(Calling::answers).unwrap_or_default() {
             if let Err(error) = self.host.answered(call, &answer) {
                 tracing::error!(node = %self.name, %error, "the response to a call cannot be decoded, and is lost");
             }
@@ -608,6 +612,9 @@ impl Driver {
         if let Some(drain) = self.drain.as_mut().filter(|_| self.incarnation > 0) {
             let is_draining = drain.poll(self.host.node(), now);
             self.host.pause_requests(is_draining);
+        }
+        if self.backup.is_some() {
+            self.tend_backup(now);
         }
         for (link, question) in self.host.questions() {
             let answer = slow::exempt(|| self.answer(&question, now));

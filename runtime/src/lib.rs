@@ -46,6 +46,8 @@ pub use anabranch_core::id::{Id, Req};
 pub use anabranch_core::machine::Image;
 pub use anabranch_macros::protocol;
 
+#[doc(hidden)]
+pub mod backup;
 pub mod calls;
 pub mod client;
 #[doc(hidden)]

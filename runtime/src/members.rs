@@ -249,6 +249,11 @@ impl<'a> Survey<'a> {
         &self.deployment
     }
 
+    /// The membership, merged from all responses.
+    pub(crate) fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
     /// Whether a node responds.
     pub fn runs(&self, node: NodeIndex) -> bool {
         self.stats(node).is_some()

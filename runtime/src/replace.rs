@@ -200,7 +200,7 @@ pub(crate) fn journal_of(node_dir: &Path) -> Option<String> {
 
 /// Copies the node's journal to where its old files will look for it. The original is deleted once no data directory
 /// names it, and the replacement could then not be cancelled.
-fn keep_journal(data_dir: &Path, node_dir: &Path) -> io::Result<()> {
+pub(crate) fn keep_journal(data_dir: &Path, node_dir: &Path) -> io::Result<()> {
     let Some(name) = journal_of(node_dir) else { return Ok(()) };
     let [from, to] = [data_dir, node_dir].map(|parent| parent.join(JOURNALS).join(&name));
     let files = fs::read_dir(from)?;

@@ -85,6 +85,8 @@ pub struct Wal {
     /// The group in flight: its start time and its size in bytes.
     in_flight: Option<(Instant, usize)>,
     snapshotting: bool,
+    /// See [`Wal::pin`].
+    is_pinned: bool,
     /// A snapshot that waits until its record is durable.
     due: Option<(u64, u64, Image)>,
     /// See [`Wal::sync_before_snapshots`].
@@ -162,6 +164,7 @@ impl Wal {
             checked: (durable, 0),
             in_flight: None,
             snapshotting: false,
+            is_pinned: false,
             due: None,
             event_file: None,
             durable,
@@ -227,6 +230,18 @@ impl Wal {
     fn write(&mut self, record: u64) {
         self.requested = self.requested.max(record);
         self.begin_group();
+    }
+
+    /// Whether this WAL itself has `record`, and so needs no journal for it. If not, starts writing it.
+    pub(crate) fn has_written(&mut self, record: u64) -> bool {
+        self.write(record);
+        self.durable >= record
+    }
+
+    /// Postpones snapshots, which remove and recycle files, or allows them again. Returns whether none is in progress.
+    pub(crate) fn pin(&mut self, is_pinned: bool) -> bool {
+        self.is_pinned = is_pinned;
+        !self.snapshotting
     }
 
     /// Must be called every second. A WAL that shares a journal has no thread that would look after its directory.
@@ -326,6 +341,7 @@ impl Wal {
     /// snapshot would only write again, do not count.
     pub fn wants_snapshot(&self, incoming: u64) -> bool {
         !self.snapshotting
+            && !self.is_pinned
             && self.since_snapshot.saturating_sub(incoming) > self.snapshot_bytes.max(self.last_image)
     }
 

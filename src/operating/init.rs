@@ -18,24 +18,10 @@ use std::time::Duration;
 /// Runs the subcommand.
 pub fn run(args: &Init, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
-    let processes = deployment.processes(protocol);
-    let nodes_of = |name: &String| match processes.iter().find(|process| process.name == *name) {
-        Some(process) => Ok(process.nodes()),
-        None => node_or_replica(&deployment, name).map(|node| vec![node]),
-    };
-    let named = args.nodes.iter().map(nodes_of).collect::<Result<Vec<_>>>()?.concat();
-    let located = deployment.located();
-    let is_here = |node: &NodeIndex| match located.get(node) {
-        _ if !named.is_empty() => named.contains(node),
-        Some(address) => UdpSocket::bind((address.ip(), 0)).is_ok(),
-        None => true,
-    };
-    if !deployment.present_nodes().iter().chain(&named).any(is_here) {
-        return Err(usage(
-            "no node has an address of this machine\n  help: name the nodes that will run here",
-        ));
-    }
-    let new = Vec::from_iter(anabranch::founders(protocol, &deployment).into_iter().filter(is_here));
+    let chosen = chosen_nodes(protocol, &deployment, &args.nodes)?;
+    let new = Vec::from_iter(
+        anabranch::founders(protocol, &deployment).into_iter().filter(|node| chosen.contains(node)),
+    );
     let names = Vec::from_iter(new.iter().map(|node| deployment.node_name(*node)));
     let here = new.iter().find(|node| anabranch::has_run(&deployment, **node));
     let here = here.map(|node| {
@@ -62,6 +48,30 @@ pub fn run(args: &Init, protocols: &Protocols) -> Result {
         false => println!("{} may start with empty state", names.join(", ")),
     }
     Ok(Exit::Ok)
+}
+
+/// The nodes that `names` mean, or else those with an address of this machine.
+pub(super) fn chosen_nodes(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    names: &[String],
+) -> Result<BTreeSet<NodeIndex>> {
+    let processes = deployment.processes(protocol);
+    let nodes_of = |name: &String| match processes.iter().find(|process| process.name == *name) {
+        Some(process) => Ok(process.nodes()),
+        None => node_or_replica(deployment, name).map(|node| vec![node]),
+    };
+    if !names.is_empty() {
+        return Ok(BTreeSet::from_iter(names.iter().map(nodes_of).collect::<Result<Vec<_>>>()?.concat()));
+    }
+    let located = deployment.located();
+    let is_here = |node: &NodeIndex| located.get(node).is_none_or(|at| UdpSocket::bind((at.ip(), 0)).is_ok());
+    if !deployment.present_nodes().iter().any(is_here) {
+        return Err(usage(
+            "no node has an address of this machine\n  help: name the nodes that will run here",
+        ));
+    }
+    Ok(deployment.nodes().into_iter().filter(is_here).collect())
 }
 
 /// What a running node knows against these nodes, or the groups of these replicas, being new.

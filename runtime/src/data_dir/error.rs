@@ -82,6 +82,8 @@ pub enum StoreError {
     NoFencingCoordinator(String),
     /// `anabranch rescale` is running, or was interrupted, in this `data_dir`.
     Rescaling(PathBuf),
+    /// `anabranch restore` was interrupted in this data directory.
+    Restoring(PathBuf),
     /// The role ran with another number of instances or partitions, or has gained or lost `replicas`.
     Resized {
         /// The role's name.
@@ -234,6 +236,11 @@ impl fmt::Display for StoreError {
                  which has left the deployment\n  \
                  help: start all nodes without `cut_off`, and add the coordinator again (`anabranch \
                  replace`, `anabranch member add`); then stop all nodes, and set `cut_off`"
+            ),
+            StoreError::Restoring(node_dir) => write!(
+                f,
+                "`anabranch restore` was interrupted in {}\n  help: run it again with the archive",
+                node_dir.display()
             ),
             StoreError::Rescaling(data) => write!(
                 f,

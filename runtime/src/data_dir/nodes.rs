@@ -19,7 +19,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 /// How much the lowest incarnation grows at each restart with empty state. Must exceed the number of starts in between.
-const STARTS: u64 = 1000;
+pub(crate) const STARTS: u64 = 1000;
 
 /// What the lines of parameters begin with.
 pub(super) const AGREED: &str = "agreed";

@@ -155,6 +155,12 @@ impl Deployment {
         }
     }
 
+    /// Distinguishes the parts of a node's replicas from those of other groups, in their [id](Deployment::id).
+    pub(crate) fn group_id(&self, node: NodeIndex) -> u64 {
+        let partitions = self.position(node).map_or(0, |at| self.roles[usize::from(at.role)].partitions);
+        anabranch_core::data::StableHasher::of_text(partitions.into(), &self.node_name(node.logical()))
+    }
+
     /// What is wrong with the settings of `replicas`.
     pub(super) fn check_replicas(&self, protocol: &dyn Protocol, problems: &mut Vec<String>) {
         for (number, role) in (0..).zip(&self.roles).filter(|(_, role)| role.replicas != 1) {

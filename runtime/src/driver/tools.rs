@@ -45,6 +45,11 @@ impl Driver {
                     Vec::from_iter(met.map(|peer| self.host.peer(*peer, now).name)).join(" ").as_bytes(),
                 )
             }
+            ["backup", id, ref step @ ..] => match self.back_up(id, step, now) {
+                Ok(Some(result)) => response(0, &result),
+                Ok(None) => response(1, b""),
+                Err(why) => response(2, why.as_bytes()),
+            },
             ["directory"] => response(0, self.host.directory().to_string().as_bytes()),
             ["seat", _, _, stays]
                 if stays.parse().is_ok_and(|stays| self.host.next_directory().is_absent(stays)) =>

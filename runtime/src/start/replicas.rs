@@ -1,12 +1,11 @@
 //! Starts the drivers of a replica: those of its three parts, and the one that may become the primary.
 
 use super::{Site, StartError, prepare, security, subscribe};
-use crate::data_dir::{self, PROGRAM, Program, ROUTING, Sampler, Samples, StoreError, VERSION};
+use crate::data_dir::{self, MET, PROGRAM, Program, ROUTING, Sampler, Samples, StoreError, VERSION};
 use crate::driver::{Driver, Incarnation, Primary, Setting};
 use crate::observe::Observer;
 use crate::replicas::Local;
 use crate::worker::Station;
-use anabranch_core::data::StableHasher;
 use anabranch_core::host::Pace;
 use anabranch_core::node::{NodeIndex, NodePosition};
 use anabranch_core::replica::{Promoted, STANDBY};
@@ -69,7 +68,7 @@ impl Site {
         // A part never moves, and groups that were founded with other members must not meet.
         (config.directory, config.address, config.agreed_params) =
             (local.directory_of_parts(), None, founders.0.into());
-        config.deployment ^= StableHasher::of_text(partitions.into(), &self.name(replica.logical()));
+        config.deployment ^= self.deployment.group_id(replica);
         let setting = Setting { replica: Some((local, Some(role))), ..setting };
         Driver::new(config, setting, node).map_err(|exit| self.unstarted(part, exit))
     }
@@ -125,9 +124,12 @@ impl Site {
         node.begin();
         protocol.functions.as_deref().inspect(|functions| functions.recovered(&*node));
         let mut samples = Samples::default();
-        local
-            .replica
-            .inspect(&mut |_, notes| samples = Samples::parse(notes.get(ROUTING).map(String::as_str)));
+        local.replica.inspect(&mut |_, notes| {
+            samples = Samples::parse(notes.get(ROUTING).map(String::as_str));
+            // `restore` has left this note.
+            let met = notes.get(MET).and_then(|file| data_dir::parse_met(file, &self.names));
+            config.met = met.unwrap_or_default();
+        });
         local.replica.note(PROGRAM, Program::of(protocol, position.role).text());
         local.replica.note(VERSION, data_dir::version(protocol));
         let partitions = self.deployment.roles[usize::from(position.role)].partitions;

@@ -310,11 +310,10 @@ impl Session {
     /// Checks that the peer's certificate names `who`, the identity that its `Hello` claims.
     pub fn permits(&self, who: Dialler) -> Result<(), Refusal> {
         let shown = self.tls.peer_certificates().and_then(<[_]>::first);
-        let named = shown.zip(self.own.names.get(place(self.own.part.unwrap_or(who)))).is_some_and(
-            |(shown, name)| {
-                ParsedCertificate::try_from(shown).and_then(|shown| verify_server_name(&shown, name)).is_ok()
-            },
-        );
+        let holder = self.own.part.filter(|_| who != Dialler::Tool).unwrap_or(who);
+        let named = shown.zip(self.own.names.get(place(holder))).is_some_and(|(shown, name)| {
+            ParsedCertificate::try_from(shown).and_then(|shown| verify_server_name(&shown, name)).is_ok()
+        });
         if named { Ok(()) } else { Err(Refusal::Right(who)) }
     }
 }

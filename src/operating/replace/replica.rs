@@ -49,8 +49,8 @@ pub(super) fn run(
         bail!(
             "{name} was not replaced, because the rest of its group is no healthy majority (healthy: {})\n  \
              help: if too many replicas lose their state, the group stops permanently. Start {name} with its data \
-             directories, or first start the other replicas. If a majority has lost its data, restore a backup. If \
-             only this replica has, `--force` skips this check",
+             directories, or first start the other replicas. If a majority has lost its data, run `anabranch \
+             restore`. If only this replica has, `--force` skips this check",
             if others.is_empty() { "none".into() } else { names(deployment, &others) }
         );
     }

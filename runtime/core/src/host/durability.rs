@@ -125,6 +125,11 @@ impl Durability {
         !self.blocks_input
     }
 
+    /// Reads input again, after [`Durability::prepare_snapshot`].
+    pub(crate) fn cancel_snapshot(&mut self) {
+        self.blocks_input = false;
+    }
+
     /// Fails if a tick's changes do not fit into the round's record.
     #[inline]
     pub(crate) fn check_room(&self, out: &Outbox, outside: &impl Environment) -> Result<(), Broken> {
@@ -195,6 +200,19 @@ impl Durability {
     /// Appends a record without changes or dependencies, which says that the state is certain.
     pub(crate) fn append_empty(&mut self, outside: &mut impl Environment) {
         self.appended = outside.append(&mut Vec::new());
+    }
+
+    /// Appends a record without changes. Its durability proves that no other incarnation had taken over the storage.
+    pub(crate) fn append_fence(
+        &mut self,
+        outside: &mut impl Environment,
+        speculation: Option<&mut Speculation>,
+    ) {
+        let mut record = Vec::new();
+        if let Some(speculation) = speculation {
+            speculation.note(&mut record, self.appended + 1);
+        }
+        self.appended = outside.append(&mut record);
     }
 
     /// Starts the calls that need not wait for the WAL, and returns their numbers. A crash that loses what such a call

@@ -54,7 +54,10 @@ impl<O: Environment> Host<O> {
             self.save_incarnations(now);
         }
         if let Some(speculation) = &mut self.speculation {
-            speculation.fence_silent(&self.members, &self.clock, &mut self.net);
+            // A frozen node does not read its peers, so they only seem silent.
+            if !self.is_frozen {
+                speculation.fence_silent(&self.members, &self.clock, &mut self.net);
+            }
             speculation.note_progress(self.durability.changed());
             self.compact_journal();
             return Ok(());

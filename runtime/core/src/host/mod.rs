@@ -24,6 +24,7 @@ mod config;
 mod conn;
 mod connect;
 mod counters;
+mod cut;
 mod durability;
 mod environment;
 mod exit;
@@ -49,6 +50,7 @@ pub use backpressure::PROGRESS_TIMEOUT;
 pub use config::{Config, Limits, Pace};
 pub use conn::{Fill, Sock, WrongPeer, append_by};
 pub use counters::Counters;
+pub use cut::Cut;
 pub use environment::{Environment, HostObserver};
 pub use exit::Exit;
 pub use gone::{HEARD, LEFT};
@@ -107,6 +109,7 @@ pub struct Host<O: Environment> {
     questions: Vec<(usize, String)>,
     shutdown: Option<housekeeping::Shutdown>,
     is_paused: bool,
+    is_frozen: bool,
     housekeeping_at: Duration,
     /// When clocks and histories are sent next.
     gossip_at: Duration,
@@ -153,6 +156,7 @@ impl<O: Environment> Host<O> {
             questions: Vec::new(),
             shutdown: None,
             is_paused: false,
+            is_frozen: false,
             housekeeping_at: now,
             gossip_at: now,
             config,
@@ -265,6 +269,7 @@ impl<O: Environment> Host<O> {
             || self.replicas.has_diverged()
             || self.is_in_doubt()
             || self.has_finished()
+            || self.is_frozen
     }
 
     fn cluster(&self) -> Cluster<'_, O::Sock> {

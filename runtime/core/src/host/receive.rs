@@ -128,7 +128,7 @@ impl<O: Environment> Host<O> {
     fn reads(&self, link: &Link<O::Sock>, admits_requests: bool) -> bool {
         let limits = &self.config.limits;
         match link.with() {
-            With::Client(_) | With::Node(_) if self.durability.blocks_input() => false,
+            With::Client(_) | With::Node(_) if self.durability.blocks_input() || self.is_frozen => false,
             // The host's own responses must not pile up for a receiver that does not read.
             With::Client(_) | With::Tool if link.conn.unsent() > limits.batch_bytes => false,
             With::Client(_) => admits_requests,
@@ -227,8 +227,8 @@ impl<O: Environment> Host<O> {
             };
             let mut cause = None;
             if matches!(header.kind, Kind::Messages | Kind::Requests) {
-                // The first macro-step takes no input.
-                if self.counters.steps == 0 && !self.is_suspended() {
+                // The first macro-step takes no input. A frozen node reads such a frame only behind a handshake.
+                if self.counters.steps == 0 && !self.is_suspended() || self.is_frozen {
                     return Ok(true);
                 }
                 if header.kind == Kind::Requests && self.quota.is_nearly_spent() {
