@@ -159,7 +159,7 @@ impl<S: Sock> Core<S> {
             session,
             Duration::ZERO,
         );
-        client.set_compatible(&deployment.compatible);
+        client.set_compatible(&deployment.compatible, deployment.additions(protocol));
         client.set_replicas(&deployment.groups());
         client.follow_rescales();
         client.trace(deployment.traces.as_ref().map_or(0, |traces| traces.one_in));

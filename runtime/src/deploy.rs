@@ -54,6 +54,7 @@ pub use workers::{NodeProcess, Workers};
 pub use crate::traces::TraceOptions;
 
 pub use anabranch_core::host::Limits;
+use anabranch_core::link::additions::Additions;
 use anabranch_core::node::{Layout, NodeIndex, NodePosition, Protocol, RoleLayout};
 use anabranch_core::replica::{Slots, letter};
 use anabranch_core::value::Value;
@@ -95,6 +96,8 @@ pub struct Deployment {
     /// Fingerprints of other versions of the program that may connect during an upgrade, if their messages are
     /// compatible.
     pub compatible: Vec<u64>,
+    /// The requests, messages, durable tables and enum variants (`Op::Stat`) that those versions lack.
+    pub added: Vec<String>,
     /// Request tracing, if enabled.
     pub traces: Option<TraceOptions>,
     /// If set, the first node of each host serves metrics and health checks over HTTP at this address.
@@ -198,6 +201,7 @@ impl Deployment {
             limits: Limits::default(),
             syncs: Syncs::default(),
             compatible: Vec::new(),
+            added: Vec::new(),
             traces: None,
             monitor: None,
             tls: None,
@@ -378,6 +382,7 @@ impl Deployment {
             self.roles.iter().flat_map(|role| &role.addresses).find_map(|&address| self.exposes(address)),
         );
         self.check_replicas(protocol, &mut problems);
+        problems.extend(self.additions(protocol).and_then(|added| added.problem(protocol.descriptor())));
         if protocol.is_sharded && self.durability == Durability::Speculative {
             problems.push(
                 "a sharded protocol cannot use speculative durability, which makes all nodes depend on each other\n  \
@@ -411,6 +416,12 @@ impl Deployment {
             }
         }
         problems
+    }
+
+    /// What `protocol` has appended since the versions under `compatible`, if anything.
+    #[doc(hidden)]
+    pub fn additions(&self, protocol: &dyn Protocol) -> Option<Additions> {
+        Additions::new(protocol.descriptor(), &self.added, &self.compatible)
     }
 
     /// A node's name, as in `participant.2`. A letter follows for a replica, as in `participant.2b`.

@@ -286,6 +286,9 @@ impl Environment for World {
     fn diverged(&mut self) {
         self.store.iter_mut().for_each(|store| store.note(DIVERGED, String::new()));
     }
+    fn replica_versions(&self) -> Vec<Option<u64>> {
+        self.replicated().map(Replica::versions).unwrap_or_default()
+    }
     fn is_volatile(&self) -> bool {
         self.store.is_none() && self.replica.is_none()
     }

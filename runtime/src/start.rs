@@ -321,6 +321,7 @@ impl Site {
             (deployment.limits, self.guests, self.groups.clone());
         (config.deployment, config.durability) = (deployment.id(), deployment.durability_hash(protocol));
         config.version.compatible = deployment.compatible.clone();
+        config.added = deployment.additions(protocol);
         let agreed = deployment.agreed_params(protocol).into_iter();
         config.agreed_params = agreed.fold(0, |all: u64, (_, hash)| all.rotate_left(7) ^ hash);
         config

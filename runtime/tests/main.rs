@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
+mod additions;
 mod calls;
 mod copies;
 mod costs;

@@ -5,11 +5,13 @@
 
 mod carried;
 mod copies;
+mod derivations;
 mod roles;
 mod totals;
 
 pub use carried::carried_tables;
 pub use copies::durable_copies;
+pub use derivations::{Derivation, Term, derivations};
 pub use roles::{RoleFacts, has_sessions, request_numbers_are_timestamps};
 pub use totals::durable_totals;
 

@@ -1,5 +1,7 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
+#[cfg(feature = "replicas")]
+mod additive;
 mod counter;
 mod multi_paxos_scaled_tcp;
 mod multi_paxos_tcp;

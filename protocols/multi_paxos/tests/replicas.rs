@@ -105,14 +105,14 @@ mod second {
 
 const STORE: NodeIndex = NodeIndex(0);
 
-fn replicated(protocol: &dyn Protocol, data: &TempDir) -> Deployment {
+pub fn replicated(protocol: &dyn Protocol, data: &TempDir) -> Deployment {
     anabranch_multi_paxos::replicas::provide();
     let mut deployment = Deployment::local(protocol, &vec![1; protocol.roles.len()]).durable_in(data);
     deployment.limits.snapshot_bytes = 4096;
     protocol.roles.iter().fold(deployment, |deployment, role| deployment.with_replicas(role, 3))
 }
 
-async fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+pub async fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     for _ in 0..3000 {
         if let Some(found) = found() {
             return found;

@@ -4,6 +4,7 @@
 //! - [`hello`]: the handshake, with identity, program version and stream positions;
 //! - [`directory`]: cluster membership and node addresses;
 //! - [`version`]: which versions of a program may run together;
+//! - [`additions`]: what a new version has appended, and whether it can run beside the old one;
 //! - [`stream`]: one end of a two-way stream, with sequence numbers, acknowledgements, resending and deduplication;
 //! - [`points`]: the unsynced WAL records that a frame depends on;
 //! - `attach`: binds a stream to the incarnation that the handshake reveals;
@@ -39,6 +40,7 @@
 //! started later. Otherwise a node that was down for long under load could never rejoin. If most nodes of a role would
 //! have to exit, the sender exits instead, since its own crash loses the same messages.
 
+pub mod additions;
 mod attach;
 pub mod directory;
 pub mod extent;

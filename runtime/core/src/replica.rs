@@ -205,6 +205,8 @@ pub trait Replica: Send + Sync {
     fn may_stall(&self) -> bool;
     /// The state of the replica and of its group.
     fn status(&self) -> ReplicaStatus;
+    /// For each member, the fingerprint of its program when it last reported, if it has.
+    fn versions(&self) -> Vec<Option<u64>>;
     /// Sets the member slots that have been emptied. The leader takes their votes away, and gives one to each other
     /// replica that has caught up.
     fn set_removed(&self, slots: Slots);

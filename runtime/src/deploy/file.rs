@@ -9,6 +9,7 @@
 //! storage = "log://logs.toml"          # keeps nodes' state in that log service; `data_dir` then has copies
 //! events_dir = "events"                # optional: durable events as text, one file per node
 //! compatible = ["0123456789abcdef"]    # other versions that may connect during an upgrade
+//! added = ["stat", "Op::Stat"]         # what those versions lack
 //! workers = 16                         # a host's nodes share a process, with a thread for each of their ports
 //! tls = "tls"                          # certificates of `anabranch certify`; or `insecure = true`, or loopback only
 //! secret = "orders.secret"             # without TLS, what connections must prove; this is the default
@@ -124,6 +125,7 @@ const KEYS: &[&str] = &[
     "syncs",
     "monitor",
     "compatible",
+    "added",
     "traces",
     "installation",
     "environment",
@@ -191,7 +193,7 @@ impl Parser<'_> {
         let workers = self.workers(top);
         let nodes = roles.iter().map(|role| role.size() as u32).sum();
         let monitor = self.monitor(top, if workers.is_some() { 1 } else { nodes });
-        let compatible = self.compatible(top);
+        let (compatible, added) = (self.compatible(top), self.added(top));
         let traces = self.traces(top, base);
         let deployment = Deployment {
             name: name.to_string(),
@@ -207,6 +209,7 @@ impl Parser<'_> {
             limits,
             syncs,
             compatible,
+            added,
             traces,
             monitor,
             tls: tls.map(|dir| base.join(dir)),
@@ -225,8 +228,8 @@ impl Parser<'_> {
                     .filter_map(|(name, _)| Some((mention(name.get())?, name.span())))
                     .min_by_key(|(at, _)| *at);
                 let address = addresses(top).find(|(_, text)| message.contains(text));
-                let span = place
-                    .and_then(|(_, span)| span)
+                let span = (top.get("added").filter(|_| message.contains("`added`")).and_then(Item::span))
+                    .or(place.and_then(|(_, span)| span))
                     .or(address.and_then(|(span, _)| span))
                     .or(top.get("roles").and_then(Item::span));
                 self.error(span, message, None);
@@ -584,6 +587,16 @@ impl Parser<'_> {
             }
         }
         versions
+    }
+
+    fn added(&mut self, top: Table<'_>) -> Vec<String> {
+        let Some(found) = top.get("added") else { return Vec::new() };
+        let Some(items) = array_items(found) else {
+            let message = format!("expected an array of names, found {}", kind(found.type_name()));
+            self.error(found.span(), message, Some("write it as [\"stat\", \"Op::Stat\"]".into()));
+            return Vec::new();
+        };
+        items.iter().filter_map(|item| self.string(item).map(String::from)).collect()
     }
 
     fn traces(&mut self, top: Table<'_>, base: &Path) -> Option<TraceOptions> {

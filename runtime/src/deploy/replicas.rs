@@ -149,6 +149,7 @@ impl Deployment {
             params: BTreeMap::new(),
             limits,
             compatible: Vec::new(),
+            added: Vec::new(),
             events_dir: None,
             traces: None,
             ..self.clone()

@@ -35,6 +35,8 @@ pub(super) struct Spec {
     limits: [u64; 5],
     syncs: Syncs,
     compatible: Vec<u64>,
+    #[serde(default)]
+    added: Vec<String>,
     traces: Option<TraceOptions>,
     /// Where this node serves metrics and health.
     pub monitor: Option<SocketAddr>,
@@ -84,6 +86,7 @@ impl Spec {
             ],
             syncs: deployment.syncs,
             compatible: deployment.compatible.clone(),
+            added: deployment.added.clone(),
             traces: deployment.traces.clone(),
             monitor,
             tls: deployment.tls.clone(),
@@ -125,6 +128,7 @@ impl Spec {
             },
             syncs: self.syncs,
             compatible: self.compatible.clone(),
+            added: self.added.clone(),
             traces: self.traces.clone(),
             monitor: None,
             tls: self.tls.clone(),

@@ -198,7 +198,7 @@ fn errors_have_their_positions() {
     check(
         "data_dir = \"data\"",
         "datadir = \"data\"",
-        "dir/two.toml:3:1: unknown key `datadir`\n  help: this file may hold `protocol`, `name`, `durability`, `data_dir`, `storage`, `events_dir`, `tls`, `secret`, `insecure`, `workers`, `roles`, `params`, `limits`, `syncs`, `monitor`, `compatible`, `traces`, `installation`, `environment`, `compose`, `gateway`, `resources`",
+        "dir/two.toml:3:1: unknown key `datadir`\n  help: this file may hold `protocol`, `name`, `durability`, `data_dir`, `storage`, `events_dir`, `tls`, `secret`, `insecure`, `workers`, `roles`, `params`, `limits`, `syncs`, `monitor`, `compatible`, `added`, `traces`, `installation`, `environment`, `compose`, `gateway`, `resources`",
     );
 }
 

@@ -1,7 +1,8 @@
 //! Whether running nodes can be updated one instance at a time, and the script that does it.
 //!
 //! Every installed node carries a *stamp*: a hash of all settings that nodes must agree on, its version, and the
-//! versions that its deployment file declares compatible. Comparing stamps needs no connection to the nodes.
+//! versions that its deployment file declares compatible. With `added`, the hash that those versions have follows.
+//! Comparing stamps needs no connection to the nodes.
 
 use super::bundle::Bundle;
 use super::{Site, shell_word, workers};
@@ -14,9 +15,20 @@ use anabranch::deploy::Durability;
 /// The stamp of the nodes that are being installed, as hexadecimal words.
 pub(super) fn stamp(site: &Site<'_>) -> String {
     let Site { protocol, deployment, .. } = *site;
+    let own = Version::new(protocol, Dialler::Node(0));
+    let old =
+        deployment.additions(protocol).map(|added| agreed(site, &added.announced(&own, Dialler::Node(0))));
+    let words =
+        [agreed(site, &own), protocol.fingerprint].into_iter().chain(deployment.compatible.iter().copied());
+    words.chain(old).map(|word| format!("{word:016x}")).collect::<Vec<_>>().join(" ")
+}
+
+/// The hash of all that nodes must agree on.
+fn agreed(site: &Site<'_>, version: &Version) -> u64 {
+    let Site { protocol, deployment, .. } = *site;
     let mut agreed = StableHasher::new(StableHasher::of_text(0, &deployment.name));
     agreed.word(layout_hash(&deployment.layout()));
-    Version::new(protocol, Dialler::Node(0)).messages.iter().for_each(|message| agreed.word(message.hash));
+    version.messages.iter().for_each(|message| agreed.word(message.hash));
     let settings = [
         deployment.tls.is_some(),
         deployment.durability == Durability::Off,
@@ -44,16 +56,16 @@ pub(super) fn stamp(site: &Site<'_>) -> String {
             agreed.word(StableHasher::of_text(0, &site.container_addresses(&names).join(" ")));
         }
     }
-    let words =
-        [agreed.finish(), protocol.fingerprint].into_iter().chain(deployment.compatible.iter().copied());
-    words.map(|word| format!("{word:016x}")).collect::<Vec<_>>().join(" ")
+    agreed.finish()
 }
 
 /// Whether nodes with these stamps can communicate. `update.sh` has the same function.
 pub(super) fn are_compatible(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|stamp| stamp.split(' ').collect::<Vec<_>>());
-    let names = |one: &[&str], other: &[&str]| other.get(1).is_some_and(|version| one[1..].contains(version));
-    one[0] == other[0] && (names(&one, &other) || names(&other, &one))
+    let names = |one: &[&str], other: &[&str]| {
+        one.contains(&other[0]) && other.get(1).is_some_and(|version| one[1..].contains(version))
+    };
+    names(&one, &other) || names(&other, &one)
 }
 
 /// Writes `update.sh`, and prints how to run it. `functions` are the target's shell functions. Each of `steps` names
@@ -105,10 +117,10 @@ mod tests {
 
     #[test]
     fn versions_are_compatible_if_they_agree_and_either_names_the_other() {
-        for other in ["a 1", "a 2", "a 3 1"] {
+        for other in ["a 1", "a 2", "a 3 1", "b 3 1 a"] {
             assert!(are_compatible("a 1 2", other), "{other}");
         }
-        for other in ["b 1", "a 3", "a 3 2", "a", ""] {
+        for other in ["b 1", "b 3 a", "a 3", "a 3 2", "a", ""] {
             assert!(!are_compatible("a 1 2", other), "{other}");
         }
     }

@@ -22,8 +22,18 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// Settings that concern other machines, or files of the real deployment.
-const NOT_LOCAL: [&str; 9] =
-    ["name", "data_dir", "storage", "events_dir", "tls", "compatible", "traces", "monitor", "workers"];
+const NOT_LOCAL: [&str; 10] = [
+    "name",
+    "data_dir",
+    "storage",
+    "events_dir",
+    "tls",
+    "compatible",
+    "added",
+    "traces",
+    "monitor",
+    "workers",
+];
 
 /// The original with its workload.
 pub struct Bench<'a> {

@@ -3,7 +3,7 @@
 //! They are those of the protocol as `written`. Tags are those of its expansion, `plain`, which has the same roles.
 
 use anabranch_lang::expand::logged::{Channel, channels};
-use anabranch_lang::facts::{self, RoleFacts};
+use anabranch_lang::facts::{self, Derivation, RoleFacts, Term};
 use anabranch_lang::ir::{AggregateFn, Protocol, RelId, RoleId};
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote};
@@ -48,7 +48,9 @@ pub fn fields(written: &Protocol, plain: &Protocol) -> TokenStream {
     let agreed = plain.params.iter().filter(|param| param.agreed).map(|param| &param.name);
     let per_shard = (0u16..).zip(&plain.relations).filter(|(_, r)| plain.is_per_shard(r)).map(|(tag, _)| tag);
     let (is_sharded, timestamps) = (plain.is_sharded(), facts::request_numbers_are_timestamps(written));
+    let derivations = facts::derivations(plain).into_iter().map(|one| derivation(plain, one));
     quote! {
+        derivations: const { &[#(#derivations),*] },
         role_infos: &[#(#roles),*],
         copies: &[#(#copies),*],
         totals: &[#(#totals),*],
@@ -58,6 +60,44 @@ pub fn fields(written: &Protocol, plain: &Protocol) -> TokenStream {
         is_sharded: #is_sharded,
         per_shard_requests: &[#(#per_shard),*],
         request_numbers_are_timestamps: #timestamps,
+    }
+}
+
+fn derivation(
+    plain: &Protocol,
+    Derivation { rule, head, needs, patterns, values }: Derivation,
+) -> TokenStream {
+    let (rule, name, head) = (optional(rule), &plain.relation(head).name, head.0 as u16);
+    let needs = needs.iter().map(|rel| rel.0 as u16);
+    let patterns = patterns.iter().map(|(rel, ty, variant)| {
+        let (tag, ty) = (rel.0 as u16, ty.stream());
+        quote!((#tag, <#ty as __core::data::Data>::schema, #variant))
+    });
+    let values = values.iter().map(|(ty, value)| {
+        let (ty, value) = (ty.stream(), term(value));
+        quote!((<#ty as __core::data::Data>::schema, #value))
+    });
+    quote!(__core::node::Derivation {
+        rule: #rule, name: #name, head: #head, needs: &[#(#needs),*], patterns: &[#(#patterns),*], values: &[#(#values),*],
+    })
+}
+
+fn term(value: &Term) -> TokenStream {
+    match value {
+        Term::Read(rel) => {
+            let tag = rel.0 as u16;
+            quote!(__core::node::Term::Read(#tag))
+        }
+        Term::Opaque(what) => quote!(__core::node::Term::Opaque(#what)),
+        Term::Build(name, fields) => {
+            let (names, terms) =
+                (fields.iter().map(|field| &field.0), fields.iter().map(|field| term(&field.1)));
+            quote!(__core::node::Term::Build(#name, &[#((#names, #terms)),*]))
+        }
+        Term::Any(terms) => {
+            let terms = terms.iter().map(term);
+            quote!(__core::node::Term::Any(&[#(#terms),*]))
+        }
     }
 }
 

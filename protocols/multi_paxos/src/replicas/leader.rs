@@ -29,8 +29,9 @@ pub struct Report {
     sent_at: u64,
     epoch: u64,
     record: u64,
-    /// The hash of its program's catalog.
+    /// The hash of its program's catalog, and the program's fingerprint.
     catalog: u64,
+    version: u64,
     is_healthy: bool,
     is_primary: bool,
     is_stopping: bool,
@@ -136,6 +137,7 @@ impl Shared {
             epoch: self.progress.epoch,
             record: self.progress.record,
             catalog: catalog_hash(&member.catalog),
+            version: member.setup.protocol.descriptor().fingerprint,
             is_healthy: self.healthy == [true; 3],
             is_primary: self.wal.as_ref().is_some_and(|wal| !wal.is_fenced) && self.leader.is_confirmed,
             is_stopping: self.is_stopping,
@@ -266,6 +268,18 @@ impl Shared {
             live: (0..SLOTS).filter(is_live).collect(),
             ..ReplicaStatus::default()
         }
+    }
+
+    pub fn versions(&self) -> Vec<Option<u64>> {
+        let group = &self.leader.group;
+        let version = |slot: u8| group.reports[usize::from(slot)].map(|(_, report)| report.version);
+        // Until the proposer knows the members, any slot may have one.
+        let is_member = |&slot: &u8| {
+            group.partly_voting.is_empty()
+                || group.partly_voting.contains(slot)
+                || version(slot).is_some() && !self.removed.contains(slot)
+        };
+        (0..SLOTS).filter(is_member).map(version).collect()
     }
 
     /// The requests that are due at the proposer.

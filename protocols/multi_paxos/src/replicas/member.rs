@@ -208,6 +208,10 @@ impl Replica for Member {
         self.shared().status(self)
     }
 
+    fn versions(&self) -> Vec<Option<u64>> {
+        self.shared().versions()
+    }
+
     fn set_removed(&self, slots: Slots) {
         self.shared().removed = slots;
     }

@@ -24,6 +24,7 @@ use super::receive::ACK_BYTES;
 use super::{HEARD, LEFT, Pace};
 use crate::data::Bytes;
 use crate::id::Req;
+use crate::link::additions::Additions;
 use crate::link::directory::Directory;
 use crate::link::frame::{Cause, Header, Kind, Tail};
 use crate::link::hello::{self, Dialler, Refusal};
@@ -106,6 +107,8 @@ struct Remote<S> {
     search: Option<Box<Search>>,
     /// The primary is handing over. It responds to the requests that it has, and takes no more.
     is_leaving: bool,
+    /// The node runs a version without the client's additions.
+    is_older: bool,
 }
 
 impl<S> Remote<S> {
@@ -129,6 +132,7 @@ impl<S> Remote<S> {
             clock: Lead::default(),
             search: None,
             is_leaving: false,
+            is_older: false,
         }
     }
 
@@ -190,6 +194,7 @@ struct Pending {
 pub struct Client<S> {
     deployment: u64,
     version: Version,
+    added: Option<Arc<Additions>>,
     layout: Arc<Layout>,
     layout_hash: u64,
     directory: Directory,
@@ -272,7 +277,8 @@ pub struct Completion {
 pub enum CallError<E> {
     /// The protocol refused the request. It was not executed, and will not be.
     Refused(E),
-    /// The request was not executed: it never left this client, or it was redirected until its deadline.
+    /// The request was not executed: it never left this client, it was redirected until its deadline, or it is new in
+    /// an upgrade that has not finished.
     NotSent(String),
     /// The request was sent, but no response arrived. It may have been executed, or may be executed later.
     Unknown(String),
@@ -340,6 +346,7 @@ impl<S: Sock> Client<S> {
         Client {
             deployment,
             version: Version::new(protocol, Dialler::Client(session)),
+            added: None,
             layout_hash: hello::layout_hash(&layout),
             windows: (0..shards(protocol, &layout)).map(window).collect(),
             layout,
@@ -376,6 +383,7 @@ impl<S: Sock> Client<S> {
         Client {
             deployment: self.deployment,
             version: self.version.clone(),
+            added: self.added.clone(),
             layout: self.layout.clone(),
             layout_hash: self.layout_hash,
             frame_bytes: self.frame_bytes,
@@ -420,9 +428,14 @@ impl<S: Sock> Client<S> {
         self.windows.truncate(1);
     }
 
-    /// Accepts nodes with these other fingerprints, provided that they know this client's requests.
-    pub fn set_compatible(&mut self, versions: &[u64]) {
+    /// Accepts nodes with these other fingerprints, provided that they know this client's requests except for what
+    /// was `added`. Call it once, before the client dials.
+    pub fn set_compatible(&mut self, versions: &[u64], added: Option<Additions>) {
         self.version.compatible = versions.to_vec();
+        if let Some(added) = added {
+            self.version = added.announced(&self.version, Dialler::Client(self.session()));
+            self.added = Some(Arc::new(added));
+        }
     }
 
     /// Merges `directory`, which lists empty member slots and the addresses of moved nodes. Connected nodes send such
@@ -704,7 +717,11 @@ impl<S: Sock> Client<S> {
         let traced = self.traced > 0 && number.is_multiple_of(self.traced);
         // The fast path of `send`, inlined before the request is stored.
         let remote = self.remote(node);
-        let sent = remote.takes() && remote.waiting.is_empty() && !traced && self.thread.is_none();
+        let sent = remote.takes()
+            && remote.waiting.is_empty()
+            && !remote.is_older
+            && !traced
+            && self.thread.is_none();
         let mut frame = 0;
         if sent {
             self.remote(node).stream.headed(&[], false);
@@ -859,6 +876,9 @@ impl<S: Sock> Client<S> {
         if !remote.takes() || !remote.waiting.is_empty() {
             return remote.waiting.push(number);
         }
+        if remote.is_older && self.added.as_ref().is_some_and(|added| added.is_new(tag, &args)) {
+            return self.await_upgrade(ticket);
+        }
         let cause =
             traced.map(|first| Cause { trace: u128::from(session) << 64 | u128::from(first.get()), span: 0 });
         let Some(head) = self.head(node, cause) else {
@@ -877,6 +897,21 @@ impl<S: Sock> Client<S> {
         let frame = self.write(ticket, tag, node, &args);
         let pending = self.pending_mut(ticket).expect("seen above");
         (pending.sent, pending.frame) = (true, frame);
+    }
+
+    /// Ends a request that some node or standby could not read yet.
+    #[cold]
+    fn await_upgrade(&mut self, ticket: Ticket) {
+        let Some(pending) = self.pending_mut(ticket) else { return };
+        let why = "the request is new, and not all nodes and standbys are known to be upgraded: \
+                   `anabranch status` shows their versions"
+            .to_string();
+        // Another node may have taken an earlier attempt.
+        let is_unknown = pending.resend && pending.tries > 0;
+        self.complete(
+            ticket,
+            Err(if is_unknown { CallError::Unknown(why) } else { CallError::NotSent(why) }),
+        );
     }
 
     /// Sends the requests that wait for `node`, as far as its queue has room.

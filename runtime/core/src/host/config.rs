@@ -2,10 +2,12 @@
 
 use super::SpeculationConfig;
 use super::shard::Shard;
+use crate::data::Schema;
+use crate::link::additions::Additions;
 use crate::link::directory::Directory;
 use crate::link::extent::{Extent, PeerIncarnation};
 use crate::link::hello::{self, Dialler};
-use crate::link::version::Version;
+use crate::link::version::{Version, between_nodes};
 use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of, shards};
 use crate::replica::Slots;
 use std::collections::BTreeMap;
@@ -86,6 +88,10 @@ pub struct Config {
     pub deployment: u64,
     /// The program's version, and the versions that it is compatible with.
     pub version: Version,
+    /// What the program has appended since those versions.
+    pub added: Option<Additions>,
+    /// By tag: the columns of the messages between nodes.
+    pub(super) messages: BTreeMap<u16, Vec<Schema>>,
     /// The hash of the layout, which all nodes share.
     pub layout: u64,
     /// The hash of the durability settings: whether nodes have WALs, which of them speculate, and whether there is an
@@ -180,6 +186,10 @@ impl Config {
             request_time: protocol.request_time,
             deployment: 0,
             version: Version::new(protocol, Dialler::Node(me)),
+            added: None,
+            messages: between_nodes(protocol.descriptor())
+                .map(|message| (message.tag, message.columns.iter().map(|column| column.1.clone()).collect()))
+                .collect(),
             layout: hello::layout_hash(layout),
             durability: 0,
             address: None,

@@ -104,7 +104,7 @@ impl<O: Environment> Host<O> {
         let state = &self.net.peers[peer];
         let hello = Hello {
             deployment: self.config.deployment,
-            version: self.config.version.clone(),
+            version: self.version_for(None),
             layout: self.config.layout,
             durability: self.config.durability,
             at: self.config.address.map_or(0, address_hash),
@@ -119,8 +119,8 @@ impl<O: Environment> Host<O> {
         };
         let link = self.net.links.get_mut(number).expect("the connection is open");
         link.handshake_sent(peer);
-        let header =
-            Header { durable: self.config.agreed_params, ..Header::hello(&mut self.handshakes.sent) };
+        let durable = self.config.agreed_params;
+        let header = Header { durable, pressed: true, ..Header::hello(&mut self.handshakes.sent) };
         link.conn.push(header, &hello.encode());
         self.flush(number, now);
     }
@@ -135,7 +135,9 @@ impl<O: Environment> Host<O> {
         now: Duration,
     ) -> Result<(), End> {
         if let With::HelloSent(peer) = link.with() {
-            return self.on_welcome(link, peer, payload, now).map_err(|why| End::Refused(Some(peer), why));
+            return self
+                .on_welcome(link, peer, header, payload, now)
+                .map_err(|why| End::Refused(Some(peer), why));
         }
         let hello = Hello::decode(payload).ok_or(End::Refused(None, Refusal::Malformed))?;
         let from = if let Dialler::Node(from) = hello.from { Some(from) } else { None };
@@ -143,7 +145,7 @@ impl<O: Environment> Host<O> {
         if self.last_handshake(&hello).is_some_and(|last| (1..=*last).contains(&header.ack)) {
             return Err(End::Closed);
         }
-        if let Err(why) = self.on_hello(link, &hello, header.durable, now) {
+        if let Err(why) = self.on_hello(link, &hello, header, now) {
             if why == Refusal::Layout && header.pressed {
                 self.offer_placement(link, &hello);
             }
@@ -183,11 +185,13 @@ impl<O: Environment> Host<O> {
         &mut self,
         link: &mut Link<O::Sock>,
         hello: &Hello,
-        params: u64,
+        header: &Header,
         now: Duration,
     ) -> Result<(), Refusal> {
-        let config = &self.config;
-        let admitted = config.version.admits(&hello.version, hello.from);
+        let (config, params) = (&self.config, header.durable);
+        let admitted = self.version_for(Some(hello.version.fingerprint)).admits(&hello.version, hello.from);
+        let is_upgrading = !config.version.compatible.is_empty() || !hello.version.compatible.is_empty();
+        let fingerprint = (is_upgrading && header.pressed).then_some(hello.version.fingerprint);
         // A standby may run another version than the primary, which decides.
         let referral = self.referral().filter(|_| hello.from != Dialler::Tool);
         if referral.is_none() || hello.layout != config.layout {
@@ -217,12 +221,22 @@ impl<O: Environment> Host<O> {
                 self.net.links.identify(link, With::Tool);
                 (0, Extent::default())
             }
-            Dialler::Node(from) => self.admit_node(link, from, hello, now)?,
+            Dialler::Node(from) => {
+                // A node that dials a higher-numbered one only announces its address.
+                if from > self.config.me {
+                    self.admit_version(fingerprint)?;
+                }
+                self.admit_node(link, from, hello, now)?
+            }
             Dialler::Client(session) => (self.admit_client(link, session, hello, now)?, Extent::default()),
         };
         let (incarnation, boot) = (self.config.incarnation, self.config.boot);
         let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received, extent };
-        link.conn.push(Header::side(Kind::Welcome), &welcome.encode());
+        let durable = if is_upgrading { self.config.version.fingerprint } else { 0 };
+        link.conn.push(Header { durable, ..Header::side(Kind::Welcome) }, &welcome.encode());
+        if let Dialler::Node(from) = hello.from {
+            self.met_version(link, from, fingerprint);
+        }
         self.send_preamble(link, now);
         Ok(())
     }
@@ -325,6 +339,7 @@ impl<O: Environment> Host<O> {
         &mut self,
         link: &mut Link<O::Sock>,
         peer: u32,
+        header: &Header,
         payload: &[u8],
         now: Duration,
     ) -> Result<(), Refusal> {
@@ -332,9 +347,12 @@ impl<O: Environment> Host<O> {
         if welcome.peer_boot != self.config.boot {
             return Err(Refusal::Malformed);
         }
+        let fingerprint = Some(header.durable).filter(|&fingerprint| fingerprint != 0);
+        self.admit_version(fingerprint)?;
         self.admit_incarnation(peer, welcome.boot, welcome.incarnation, welcome.extent, now)?;
         self.resume_stream(peer, welcome.boot, true, welcome.received)?;
         self.connected(link, peer, now);
+        self.met_version(link, peer, fingerprint);
         self.send_preamble(link, now);
         Ok(())
     }

@@ -37,6 +37,11 @@ pub trait Environment {
     /// Records for [`Config::has_diverged`](super::Config::has_diverged) that a majority contradicts this replica.
     fn diverged(&mut self) {}
 
+    /// The last known fingerprint of each replica of this node, if it has replicas.
+    fn replica_versions(&self) -> Vec<Option<u64>> {
+        Vec::new()
+    }
+
     /// Whether the node runs without a WAL.
     fn is_volatile(&self) -> bool;
     /// Whether another incarnation may have taken over the storage unnoticed. Outputs that change nothing then still

@@ -43,6 +43,7 @@ impl<O: Environment> Host<O> {
             }
         }
         self.review_replicas(now);
+        self.review_upgrade(now);
         if now >= self.gossip_at {
             self.gossip_at = now + self.config.pace.beat;
             self.gossip(now);

@@ -10,7 +10,8 @@
 //! `housekeeping.rs`.
 //!
 //! These steps coordinate components, each of which states its invariant: `links`, `peers`, `clients`, `backpressure`,
-//! `durability`, `membership`, `barrier`, `group`, `replicas`, `primary`, `trace`, `latency` and `speculation`.
+//! `durability`, `membership`, `barrier`, `group`, `replicas`, `primary`, `trace`, `latency`, `speculation`
+//! and `upgrade`.
 //!
 //! Under light load a round finds the CPU caches cold, and its cost follows the amount of code that it runs through. So
 //! what few rounds need is kept out of line, with `#[cold]`.
@@ -44,6 +45,7 @@ mod shard;
 mod speculation;
 mod step;
 mod trace;
+mod upgrade;
 
 pub use backpressure::PROGRESS_TIMEOUT;
 pub use config::{Config, Limits, Pace};
@@ -100,6 +102,7 @@ pub struct Host<O: Environment> {
     replicas: replicas::Replicas,
     standing: primary::Standing,
     tracer: trace::Tracer,
+    upgrade: upgrade::Upgrade,
     speculation: Option<Box<Speculation>>,
 
     handshakes: connect::Handshakes,
@@ -148,6 +151,7 @@ impl<O: Environment> Host<O> {
             replicas: replicas::Replicas::new(config.has_diverged),
             standing: primary::Standing::Serving,
             tracer: trace::Tracer::default(),
+            upgrade: upgrade::Upgrade::default(),
             speculation,
             handshakes: connect::Handshakes::default(),
             questions: Vec::new(),

@@ -265,6 +265,7 @@ impl<O: Environment> Host<O> {
                 }
                 // The sender may be a process that its node has left behind. The next round decides.
                 (With::Node(peer), _) if self.members.has_news_of(peer) => return Ok(true),
+                (With::Node(peer), Kind::Upgrade) => self.upgrade.on_notice(peer, payload, &self.config)?,
                 // These messages are lost with this node, like those that arrive a moment later.
                 (With::Node(_), Kind::Messages) if self.has_finished() => {}
                 // Without acknowledgements, the senders would apply backpressure.
@@ -352,7 +353,17 @@ impl<O: Environment> Host<O> {
                 return Err(End::Closed);
             }
         }
-        let Some(payload) = frame.accept(&mut state.stream)? else { return Ok(()) };
+        let Some(mut payload) = frame.accept(&mut state.stream)? else { return Ok(()) };
+        if self.upgrade.has_shifts() {
+            match self.upgrade.translate(peer, &payload, &self.config) {
+                Ok(Some(translated)) => payload = Cow::Owned(translated),
+                Ok(None) => {}
+                Err(error) => {
+                    state.stream.unaccept();
+                    return Err(End::Malformed(format!("message: {error}")));
+                }
+            }
+        }
         self.counters.frames_in += 1;
         self.counters.void += u64::from(on.is_none());
         let messages = if on.is_some() { observer.messages(peer, &payload) } else { Cow::Borrowed(&[][..]) };
@@ -515,6 +526,8 @@ impl<O: Environment> Host<O> {
         input.take(taken.saturating_sub(size_of::<u64>()))?;
         let arrived = self.latencies.arrival(self.counters.rounds, || self.outside.clock());
         client.begin_frame(self.counters.steps);
+        let (added, mut declined) =
+            (self.config.added.as_ref().filter(|_| !self.upgrade.is_in_use()), Vec::new());
         while !input.rest().is_empty() && !self.quota.is_spent() {
             let [number @ .., tag_low, tag_high, a, b, c, d] = input.array::<14>()?;
             let (number, tag) = (u64::from_le_bytes(number), u16::from_le_bytes([tag_low, tag_high]));
@@ -532,6 +545,13 @@ impl<O: Environment> Host<O> {
                 self.clock.check_claim(request_time(tag, args))?;
             }
             let resend = *self.config.resend.get(usize::from(tag)).ok_or(WireError::UnknownTag(tag))?;
+            if let Some(added) = added
+                && added.is_new(tag, args)
+                && !self.upgrade.begin_use(&self.net.peers, &self.members)
+            {
+                declined.push((number, tag));
+                continue;
+            }
             // A tick takes a request once. Later ticks take it again, since the response may have been lost in a crash.
             if resend && client.is_duplicate(number) {
                 continue;
@@ -550,6 +570,9 @@ impl<O: Environment> Host<O> {
             self.counters.requests_in += 1;
             self.steps.inputs += 1;
             self.quota.take();
+        }
+        if !declined.is_empty() {
+            self.decline(slot, &declined);
         }
         Ok(input.rest().len())
     }

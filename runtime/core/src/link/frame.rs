@@ -75,6 +75,8 @@ pub enum Kind {
     /// Reports the sender's durable position to the fencing coordinator (the fencing coordinator), which acknowledges
     /// it.
     Report = 15,
+    /// How far the sender is in an [upgrade](super::additions). Only a node whose handshake asks for it gets one.
+    Upgrade = 16,
 }
 
 impl Kind {
@@ -82,7 +84,7 @@ impl Kind {
         use Kind::*;
         [
             Hello, Welcome, Reject, Beat, Messages, Requests, Replies, Ask, QueryReply, Bye, Durable,
-            Directory, Barrier, Wait, Report,
+            Directory, Barrier, Wait, Report, Upgrade,
         ]
         .into_iter()
         .find(|&k| k as u8 == byte)
@@ -97,7 +99,7 @@ impl Kind {
 pub struct Header {
     /// The frame's type.
     pub kind: Kind,
-    /// Backpressure: the sender currently accepts no requests.
+    /// Backpressure: the sender currently accepts no requests. In a node's `Hello`, it reads `Upgrade` frames.
     pub pressed: bool,
     /// The payload continues in the stream's next frame.
     pub more: bool,
@@ -107,7 +109,7 @@ pub struct Header {
     /// [handshake number](Header::hello).
     pub ack: u64,
     /// When the frame leaves, the sender's WAL is durable at least up to this record. In a `Hello`, the hash of a
-    /// node's `agreed` parameters, or 0.
+    /// node's `agreed` parameters, or 0. In a `Welcome`, the fingerprint if either side lists `compatible` versions.
     pub durable: u64,
 }
 

@@ -161,8 +161,9 @@ impl fmt::Display for Refusal {
             Refusal::Message { name } => write!(
                 f,
                 "the other side runs another version of the protocol, and the two do not agree on \
-                 `{name}`: they cannot serve together. Stop all nodes before starting any node of the new \
-                 version"
+                 `{name}`: they cannot serve together. If the new version only appends requests, messages and enum \
+                 variants, list them all under `added` in its deployment file. Otherwise, or once a new request \
+                 has been served, stop all nodes before starting any node of the other version"
             ),
             Refusal::Layout => {
                 f.write_str("the other side has another number of nodes: use one deployment file for all")

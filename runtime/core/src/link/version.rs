@@ -5,11 +5,14 @@
 
 use super::hello::{Dialler, Refusal};
 use crate::data::Schema;
-use crate::node::{MessageInfo, Protocol, RequestInfo};
+use crate::node::{Descriptor, MessageInfo, Protocol, RequestInfo};
 use crate::wire::{Reader, put_varint};
 
 /// The room in a handshake for the names and hashes of messages, and again for those of requests, in bytes.
 const ROOM: usize = 1500;
+
+/// Precedes [`Version::whole`] at the end of the compatible versions, where releases without that field ignore it.
+const WHOLE: u64 = u64::from_le_bytes(*b"additive");
 
 /// A program's version, as sent in the handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +25,9 @@ pub struct Version {
     pub messages: Vec<Exchanged>,
     /// The client requests.
     pub requests: Vec<Exchanged>,
+    /// Present if the lists omit [additions](super::additions): a hash of the complete messages of a node, or requests of
+    /// a client. The lists are then meant only for the `compatible` versions.
+    pub whole: Option<u64>,
 }
 
 /// A message or a request.
@@ -36,6 +42,10 @@ pub struct Exchanged {
 impl Version {
     /// The version of `protocol` for a node, a client or a tool. A tool has neither messages nor requests.
     pub fn new(protocol: &dyn Protocol, who: Dialler) -> Version {
+        Version::of(protocol.descriptor(), who)
+    }
+
+    pub(super) fn of(protocol: &Descriptor, who: Dialler) -> Version {
         let mut version = Version { fingerprint: protocol.fingerprint, ..Version::default() };
         // Roles, delivery and routing must agree too. The declaration's text covers them all.
         let describe = |name: &str, declared: &str, rest: String, types: Vec<&Schema>| {
@@ -47,12 +57,7 @@ impl Version {
                 let types = m.columns.iter().map(|(_, schema)| schema).collect();
                 describe(m.name, m.declaration, format!("{} {}", m.tag, m.role), types)
             };
-            // Call results and `gone` notices do not come from other nodes.
-            let answers = protocol.calls.iter().flat_map(|call| [call.done, call.failed]);
-            let outside: Vec<u16> = answers.chain(protocol.requests.iter().filter_map(|r| r.gone)).collect();
-            let all = &protocol.messages;
-            let between = all.iter().filter(|m| !outside.contains(&m.tag));
-            version.messages = bounded(between.map(message).collect());
+            version.messages = bounded(between_nodes(protocol).map(message).collect());
         }
         if who != Dialler::Tool {
             let request = |r: &RequestInfo| {
@@ -65,6 +70,11 @@ impl Version {
             version.requests = bounded(protocol.requests.iter().map(request).collect());
         }
         version
+    }
+
+    /// The hash for [`Version::whole`].
+    pub(super) fn digest(&self, who: Dialler) -> u64 {
+        combined(if matches!(who, Dialler::Node(_)) { &self.messages } else { &self.requests })
     }
 
     /// Checks whether a node of this version may talk to `who`, which has the version `other`.
@@ -88,16 +98,22 @@ impl Version {
             // A client sends only the requests that it knows.
             _ => unknown(&self.requests, &other.requests),
         };
-        match differs {
-            Some(one) => Err(Refusal::Message { name: one.name }),
-            None => Ok(()),
-        }
+        let differs = differs.map(|one| one.name);
+        // A process keeps the additions of its own upgrade until it restarts, so it may meet the next version with them.
+        let differs = match other.whole.filter(|_| !other.compatible.contains(&self.fingerprint)) {
+            Some(whole) if whole == self.digest(who) => None,
+            Some(_) => differs.or_else(|| Some("added".into())),
+            None => differs,
+        };
+        differs.map_or(Ok(()), |name| Err(Refusal::Message { name }))
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.fingerprint.to_le_bytes());
-        put_varint(self.compatible.len() as u64, out);
-        self.compatible.iter().for_each(|version| out.extend_from_slice(&version.to_le_bytes()));
+        let mut words = self.compatible.clone();
+        words.extend(self.whole.into_iter().flat_map(|whole| [WHOLE, whole]));
+        put_varint(words.len() as u64, out);
+        words.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
         for all in [&self.messages, &self.requests] {
             put_varint(all.len() as u64, out);
             for one in all {
@@ -110,11 +126,22 @@ impl Version {
 
     pub(super) fn decode(input: &mut Reader<'_>) -> Option<Version> {
         let fingerprint = word(input)?;
-        let compatible = (0..input.length().ok()?).map(|_| word(input)).collect::<Option<_>>()?;
+        let words: Vec<u64> = (0..input.length().ok()?).map(|_| word(input)).collect::<Option<_>>()?;
+        let (compatible, whole) = match words.as_slice() {
+            [compatible @ .., WHOLE, whole] => (compatible.to_vec(), Some(*whole)),
+            compatible => (compatible.to_vec(), None),
+        };
         let messages = (0..input.length().ok()?).map(|_| Exchanged::decode(input)).collect::<Option<_>>()?;
         let requests = (0..input.length().ok()?).map(|_| Exchanged::decode(input)).collect::<Option<_>>()?;
-        Some(Version { fingerprint, compatible, messages, requests })
+        Some(Version { fingerprint, compatible, messages, requests, whole })
     }
+}
+
+/// The messages that nodes send. Call results and `gone` notices do not come from other nodes.
+pub(crate) fn between_nodes(protocol: &Descriptor) -> impl Iterator<Item = &MessageInfo> {
+    let answers = protocol.calls.iter().flat_map(|call| [call.done, call.failed]);
+    let outside: Vec<u16> = answers.chain(protocol.requests.iter().filter_map(|r| r.gone)).collect();
+    protocol.messages.iter().filter(move |m| !outside.contains(&m.tag))
 }
 
 /// Fits a list into a handshake. A list that is too long becomes one combined hash, which cannot show which item
@@ -123,8 +150,12 @@ fn bounded(all: Vec<Exchanged>) -> Vec<Exchanged> {
     if all.iter().map(|one| one.name.len() + 10).sum::<usize>() <= ROOM {
         return all;
     }
+    vec![Exchanged { name: "one_of_many".into(), hash: combined(&all) }]
+}
+
+fn combined(all: &[Exchanged]) -> u64 {
     let text: String = all.iter().map(|one| format!("{} {} ", one.name, one.hash)).collect();
-    vec![Exchanged { name: "one_of_many".into(), hash: Schema::fingerprint(&text, []) }]
+    Schema::fingerprint(&text, [])
 }
 
 impl Exchanged {
@@ -152,7 +183,22 @@ mod tests {
         let all = |all: &[(&str, u64)]| -> Vec<Exchanged> {
             all.iter().map(|&(name, hash)| Exchanged { name: name.into(), hash }).collect()
         };
-        Version { fingerprint, compatible: Vec::new(), messages: all(messages), requests: all(requests) }
+        Version { fingerprint, messages: all(messages), requests: all(requests), ..Version::default() }
+    }
+
+    #[test]
+    fn a_node_that_omits_additions_meets_the_old_version_and_the_next() {
+        let (old, new) = ([("vote", 10)], [("vote", 10), ("ack", 40)]);
+        let (node, mut bytes) = (Dialler::Node(3), Vec::new());
+        let whole = Some(version(2, &new, &[]).digest(node));
+        Version { compatible: vec![1], whole, ..version(2, &old, &[]) }.encode(&mut bytes);
+        let announced = Version::decode(&mut Reader::new(&bytes)).unwrap();
+        let admits = |fingerprint, messages: &[(&str, u64)]| {
+            Version { compatible: vec![2], ..version(fingerprint, messages, &[]) }
+                .admits(&announced, node)
+                .is_ok()
+        };
+        assert_eq!([admits(1, &old), admits(3, &new), admits(3, &old)], [true, true, false]);
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub struct Descriptor {
     pub copies: &'static [CopyInfo],
     /// Durable variables of which each partition holds a partial result.
     pub totals: &'static [TotalInfo],
+    /// A summary of the rules, which shows whether an upgrade can roll.
+    pub derivations: &'static [Derivation],
     /// The `rename` and `drop` statements, in order.
     pub migrations: &'static [Migration],
     /// The state machines, in the order of [`Leaves::machine`].
@@ -78,6 +80,36 @@ impl Descriptor {
 
 /// Given a request's tag and encoded arguments, returns the time that it sets, in milliseconds since 1970, or 0.
 pub(crate) type RequestTime = fn(u16, &[u8]) -> u64;
+
+/// A rule, or another source of rows, such as a timer.
+#[derive(Clone, Copy, Debug)]
+pub struct Derivation {
+    /// The index of the rule in [`Descriptor::rule_places`].
+    pub rule: Option<usize>,
+    /// The name of the relation that gets a row, or of the request that gets a response.
+    pub name: &'static str,
+    /// The tag of that relation or request.
+    pub head: u16,
+    /// The tags of the relations that must have rows, events first.
+    pub needs: &'static [u16],
+    /// The variants that those rows must have, each after its relation and the type of its column.
+    pub patterns: &'static [(u16, fn() -> Schema, &'static str)],
+    /// The derived values whose types may contain an enum.
+    pub values: &'static [(fn() -> Schema, Term)],
+}
+
+/// Where a derived value comes from.
+#[derive(Clone, Copy, Debug)]
+pub enum Term {
+    /// Some part of a row of the relation with this tag.
+    Read(u16),
+    /// Code that may return any value, with its description.
+    Opaque(&'static str),
+    /// A constructor and its fields. Its name is `()` for a tuple, `[]` for a list, and `..` for a type's default.
+    Build(&'static str, &'static [(&'static str, Term)]),
+    /// One of these.
+    Any(&'static [Term]),
+}
 
 /// A `rename` or `drop` statement.
 #[derive(Clone, Copy, Debug)]

@@ -38,15 +38,16 @@ pub(super) struct Relation {
     pub columns: Vec<(String, Schema)>,
 }
 
-/// Rows that must not be dropped, but that the new program cannot hold: their encoded keys, by error message.
+/// Rows that must not be dropped, but that the new program cannot hold: their encoded keys, by error message. The
+/// second field is the message for a row with an unknown enum variant, after which nothing is translated.
 #[derive(Default)]
-pub(super) struct Missed(BTreeMap<String, BTreeSet<Vec<u8>>>);
+pub(super) struct Missed(BTreeMap<String, BTreeSet<Vec<u8>>>, Option<String>);
 
 impl Missed {
     /// Fails if any such row exists.
     pub fn check(self) -> Result<(), RebuildError> {
-        let problems =
-            Vec::from_iter(self.0.into_iter().filter(|(_, keys)| !keys.is_empty()).map(|(why, _)| why));
+        let dropped = self.0.into_iter().filter(|(_, keys)| !keys.is_empty()).map(|(why, _)| why);
+        let problems = Vec::from_iter(dropped.chain(self.1));
         if problems.is_empty() { Ok(()) } else { Err(RebuildError::Changed(problems)) }
     }
 }
@@ -173,10 +174,20 @@ impl Catalog {
         firsts: &Firsts<'_>,
         problems: &mut Vec<String>,
     ) -> New {
-        let mut columns = Vec::new();
+        let (mut columns, mut narrowed) = (Vec::new(), Vec::new());
         for (at, (name, schema)) in new.columns.iter().enumerate() {
             match old.columns.iter().position(|(n, _)| n == name) {
-                Some(from) if self.fits(&old.columns[from].1, other, schema) => columns.push(Source::Kept(from)),
+                Some(from) if self.fits(&old.columns[from].1, other, schema, true) => {
+                    if !self.fits(&old.columns[from].1, other, schema, false) {
+                        let why = format!(
+                            "column `{name}` of `{}` was written with enum variants that its type `{schema}` \
+                             lacks: run a version that has them",
+                            new.name
+                        );
+                        narrowed.push((from, schema.clone(), why));
+                    }
+                    columns.push(Source::Kept(from));
+                }
                 Some(from) => problems.push(format!(
                     "column `{name}` of `{}` was `{}` and is `{schema}`: keep its type, or add a column with another name",
                     new.name, old.columns[from].1
@@ -202,16 +213,16 @@ impl Catalog {
                 names.join(", ")
             ));
         }
-        New { tag: new.tag, key: new.key, columns }
+        New { tag: new.tag, key: new.key, columns, narrowed }
     }
 
     /// Whether type `new` decodes every value of type `old` from the same bytes: it is the same type, a wider integer,
-    /// or an enum with variants appended.
-    fn fits(&self, old: &Schema, other: &Catalog, new: &Schema) -> bool {
+    /// or an enum with variants appended. If it `may_narrow`, it may lack the last variants of an enum.
+    fn fits(&self, old: &Schema, other: &Catalog, new: &Schema, may_narrow: bool) -> bool {
+        let fits = |old: &Schema, new: &Schema| self.fits(old, other, new, may_narrow);
         let all = |old: &[(String, Schema)], new: &[(String, Schema)]| {
-            let same = |((a, old), (b, new)): (&(String, Schema), &(String, Schema))| {
-                a == b && self.fits(old, other, new)
-            };
+            let same =
+                |((a, old), (b, new)): (&(String, Schema), &(String, Schema))| a == b && fits(old, new);
             old.len() == new.len() && old.iter().zip(new).all(same)
         };
         match (old, new) {
@@ -222,15 +233,15 @@ impl Catalog {
                 self.roles.get(usize::from(*old)) == other.roles.get(usize::from(*new))
             }
             (Schema::Tuple(old), Schema::Tuple(new)) => {
-                old.len() == new.len() && old.iter().zip(new).all(|(old, new)| self.fits(old, other, new))
+                old.len() == new.len() && old.iter().zip(new).all(|(old, new)| fits(old, new))
             }
             (Schema::Option(old), Schema::Option(new)) | (Schema::List(old), Schema::List(new)) => {
-                self.fits(old, other, new)
+                fits(old, new)
             }
             (Schema::Struct(_, old), Schema::Struct(_, new)) => all(old, new),
             (Schema::Enum(_, old), Schema::Enum(_, new)) => {
                 let same = |((a, old), (b, new)): (&Variant, &Variant)| a == b && all(old, new);
-                old.len() <= new.len() && old.iter().zip(new).all(same)
+                (may_narrow || old.len() <= new.len()) && old.iter().zip(new).all(same)
             }
             (old, new) => old == new,
         }
@@ -261,6 +272,8 @@ struct New {
     tag: u64,
     key: usize,
     columns: Vec<Source>,
+    /// The old columns whose new types lack enum variants: each with that type, and the error for such a value.
+    narrowed: Vec<(usize, Schema, String)>,
 }
 
 #[derive(Debug)]
@@ -280,7 +293,7 @@ impl Translation {
     /// deletions do not remove rows from `missed`.
     pub fn entries(&self, bytes: &[u8], certain: bool, missed: &mut Missed) -> Result<Vec<u8>, WireError> {
         let (mut input, mut out) = (Reader::new(bytes), Vec::new());
-        while !input.is_empty() {
+        while !input.is_empty() && missed.1.is_none() {
             let (tag, operation) = read_log(&mut input)?;
             let old = self.relations.get(&tag).ok_or(WireError::Invalid("table in a WAL record"))?;
             let n = if operation == PUT { old.columns.len() } else { old.key };
@@ -295,6 +308,12 @@ impl Translation {
                 _ = if operation == PUT { keys.insert(key) } else { certain && keys.remove(&key) };
             }
             let Some(new) = &old.new else { continue };
+            for (column, schema, why) in &new.narrowed {
+                if row.get(*column).is_some_and(|value| schema.skip(&mut Reader::new(value)).is_err()) {
+                    missed.1 = Some(why.clone());
+                    return Ok(Vec::new());
+                }
+            }
             log(&mut out, new.tag, operation);
             for source in &new.columns[..if operation == PUT { new.columns.len() } else { new.key }] {
                 out.extend_from_slice(match source {

@@ -187,6 +187,7 @@ fn hellos(rng: &mut Rng) -> Outcome {
             compatible: (0..rng.below(3)).map(|_| rng.number()).collect(),
             messages: exchanged(rng),
             requests: exchanged(rng),
+            whole: (rng.below(2) == 0).then(|| rng.number()),
         },
         layout: rng.number(),
         durability: rng.number(),

@@ -5,6 +5,7 @@ use super::{
     nanos,
 };
 use crate::host::conn::{Fill, Sock};
+use crate::host::upgrade::NOT_TAKEN;
 use crate::link::attach;
 use crate::link::directory::Directory;
 use crate::link::frame::{FrameError, Header, Kind};
@@ -92,6 +93,8 @@ impl<S: Sock> Client<S> {
                     let welcome =
                         Welcome::decode(payload).ok_or(LinkError::violation("malformed handshake"))?;
                     conn.consume(used);
+                    let fingerprint = Some(header.durable).filter(|&fingerprint| fingerprint != 0);
+                    remote.is_older = self.added.as_ref().is_some_and(|added| added.is_older(fingerprint));
                     self.welcomed(node, welcome, now)?;
                     continue;
                 }
@@ -257,6 +260,7 @@ impl<S: Sock> Client<S> {
                     );
                     self.redirected(ticket, instance, now);
                 }
+                NOT_TAKEN => self.await_upgrade(ticket),
                 _ => return Err(WireError::Invalid("answer")),
             }
         }

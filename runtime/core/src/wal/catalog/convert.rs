@@ -74,6 +74,7 @@ impl Catalog {
         let mut problems = Vec::new();
         let firsts = |name: &str, column: usize| other.default_of(name, column, defaults);
         let plan = self.relation(old, other, new, &firsts, &mut problems);
+        problems.extend(plan.narrowed.iter().map(|(.., why)| why.clone()));
         if !problems.is_empty() {
             return Err(problems);
         }
