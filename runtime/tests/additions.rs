@@ -47,7 +47,7 @@ anabranch::protocol! {
         event asked(who: Option<Req>, op: Op);
         asked(Some(r), Op::Put(key.to_uppercase())) <= put(r, key);
         asked(Some(r), Op::Stat) <= stat(r);
-        timer sweep() every 1s;
+        timer sweep every 1s;
         asked(None, Op::Reap) <= sweep();
         job((who, op)) @ b <~ asked(who, op), back(b);
         sized(measure(&key)) @ b <~ put(_, key), back(b);

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 // The additions shift the tags of the messages that implement `logged`, and those of all durable tables.
-mod old {
+mod first {
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, anabranch::Data)]
     pub enum Op {
         Put(u64),
@@ -24,7 +24,7 @@ mod old {
 
     anabranch::protocol! {
         protocol shop;
-        use crate::additive::old::Op;
+        use crate::additive::first::Op;
         role front;
         role back;
         request run(op: Op) -> () at front;
@@ -40,7 +40,7 @@ mod old {
     }
 }
 
-mod new {
+mod second {
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, anabranch::Data)]
     pub enum Op {
         Put(u64),
@@ -50,7 +50,7 @@ mod new {
 
     anabranch::protocol! {
         protocol shop;
-        use crate::additive::new::Op;
+        use crate::additive::second::Op;
         role front;
         role back;
         request run(op: Op) -> () at front;
@@ -83,8 +83,19 @@ async fn call(client: &Client, name: &str, args: &[Value]) -> Option<Value> {
     panic!("`{name}` gets no response");
 }
 
+/// Repeats a new request until the nodes have learned that all are upgraded.
+async fn taken(client: &Client, name: &str, args: &[Value]) -> Value {
+    for _ in 0..3000 {
+        if let Some(reply) = call(client, name, args).await {
+            return reply;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("`{name}` is never taken");
+}
+
 fn roll(deployment: Deployment) {
-    let (old, new) = (old::shop::protocol(), new::shop::protocol());
+    let (old, new) = (first::shop::protocol(), second::shop::protocol());
     let added = ["list", "ask", "Op::Mark"].map(String::from).to_vec();
     let deployment = Deployment { compatible: vec![old.fingerprint], added, ..deployment };
     assert_eq!(deployment.check(new), Vec::<String>::new());
@@ -100,7 +111,7 @@ fn roll(deployment: Deployment) {
         runtime().block_on(async {
             let client = Client::connect(old, deployment).await.expect("connect").with_timeout(timeout);
             while !is_done.load(SeqCst) {
-                call(&client, "run", &[old::Op::Put(stored.load(SeqCst)).to_value()])
+                call(&client, "run", &[first::Op::Put(stored.load(SeqCst)).to_value()])
                     .await
                     .expect("it is old");
                 stored.fetch_add(1, SeqCst);
@@ -114,13 +125,13 @@ fn roll(deployment: Deployment) {
 
     runtime().block_on(async {
         let client = Client::connect(new, &deployment).await.expect("connect").with_timeout(timeout);
-        let mark = [new::Op::Mark.to_value()];
+        let mark = [second::Op::Mark.to_value()];
         cluster.upgrade(Arc::new(new));
         for node in [0, 1].map(NodeIndex) {
             let replicas = deployment.replicas_of(node);
             for (at, &replica) in replicas.iter().enumerate() {
                 progress().await;
-                assert!(call(&client, "run", &[new::Op::Touch.to_value()]).await.is_some());
+                assert!(call(&client, "run", &[second::Op::Touch.to_value()]).await.is_some());
                 assert_eq!(call(&client, "run", &mark).await, None);
                 assert_eq!(call(&client, "list", &[]).await, None);
                 assert!(replicas.iter().all(|&replica| !cluster.ended(replica)));
@@ -140,29 +151,23 @@ fn roll(deployment: Deployment) {
                 }
             }
         }
-        for attempt in 0.. {
-            if call(&client, "run", &mark).await.is_some() {
-                break;
-            }
-            assert!(attempt < 3000, "the new request is never taken");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        taken(&client, "run", &mark).await;
         progress().await;
         is_done.store(true, SeqCst);
         load.join().expect("the old client works");
-        let all = (0..stored.load(SeqCst)).map(new::Op::Put).chain([new::Op::Touch, new::Op::Mark]);
-        assert_eq!(call(&client, "list", &[]).await, Some(Value::tuple([Vec::from_iter(all).to_value()])));
+        let all = (0..stored.load(SeqCst)).map(second::Op::Put).chain([second::Op::Touch, second::Op::Mark]);
+        assert_eq!(taken(&client, "list", &[]).await, Value::tuple([Vec::from_iter(all).to_value()]));
     });
 }
 
 #[test]
 fn new_requests_wait_for_all_nodes() {
     let data = TempDir::new("additive");
-    roll(Deployment::local(old::shop::protocol(), &[1, 1]).durable_in(&data));
+    roll(Deployment::local(first::shop::protocol(), &[1, 1]).durable_in(&data));
 }
 
 #[test]
 fn new_requests_wait_for_all_standbys() {
     let data = TempDir::new("additive-replicas");
-    roll(replicated(old::shop::protocol(), &data));
+    roll(replicated(first::shop::protocol(), &data));
 }
