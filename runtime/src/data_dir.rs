@@ -345,7 +345,7 @@ impl Store {
 
     /// The path of the data directory.
     pub(crate) fn path(&self) -> PathBuf {
-        self.data_dir.join(&self.node)
+        self.data_dir.join(&self.identity.node)
     }
 
     /// See [`Wal::tend`].

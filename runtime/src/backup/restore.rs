@@ -18,7 +18,7 @@ use crate::wal::{self, LOCK, read_note, write_note};
 use anabranch_core::disk::Disk;
 use anabranch_core::link::directory::{Directory, Entry};
 use anabranch_core::node::{NodeIndex, NodePosition, Protocol, shard_of, shards};
-use anabranch_core::replica::{Notes, PARTS, Seed, Slots};
+use anabranch_core::replica::{Notes, PARTS, PROPOSER, Seed, Slots, WriteSnapshot};
 use anabranch_core::wal::{Catalog, Identity, incarnation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -276,12 +276,12 @@ impl Restore<'_> {
 
         let founders = self.founders(node);
         if founders.is_empty() {
-            let events = [state::take_events(&mut *state)?];
-            let contents = if is_empty {
-                Contents::Empty { is_replaced }
-            } else {
-                Contents::State(Some(&*state), &events)
-            };
+            let events = state::take_events(&mut *state)?;
+            let write: WriteSnapshot = Box::new(move |put| {
+                state.snapshot(put);
+                put(&events);
+            });
+            let contents = if is_empty { Contents::Empty { is_replaced } } else { Contents::State(&write) };
             return targets
                 .into_iter()
                 .try_for_each(|target| self.write_directory(target, &notes, &contents));
@@ -298,11 +298,9 @@ impl Restore<'_> {
             let parts = founders.iter().flat_map(|slot| PARTS.map(|role| node.replica(slot).part(role)));
             let peers = parts.filter(|&part| part != target.node).map(|part| deployment.node_name(part));
             let notes = Notes::from([(MET.into(), met_until(peers, former))]);
-            let pieces = &snapshots[usize::from(target.node.part_role().expect("a part"))];
-            let contents = if pieces.is_empty() {
-                Contents::Empty { is_replaced }
-            } else {
-                Contents::State(None, pieces)
+            let contents = match target.node.part_role().expect("a part") {
+                PROPOSER => Contents::Empty { is_replaced },
+                role => Contents::State(&snapshots[usize::from(role)]),
             };
             self.write_directory(target, &notes, &contents)?;
         }

@@ -9,7 +9,7 @@ use crate::wal::{Unlocked, read_note, write_note};
 use anabranch_core::code::{PUT, log};
 use anabranch_core::disk::Disk;
 use anabranch_core::node::{Node, NodePosition, Protocol, Setup};
-use anabranch_core::replica::Notes;
+use anabranch_core::replica::{Notes, WriteSnapshot};
 use anabranch_core::wal::{self, Identity, Log, LogOptions, Recovered};
 use anabranch_core::wire::Reader;
 
@@ -86,8 +86,8 @@ pub(super) fn take_events(node: &mut dyn Node) -> BoxResult<Vec<u8>> {
 pub(super) enum Contents<'a> {
     /// Nothing, and whether the node has lost its state.
     Empty { is_replaced: bool },
-    /// A snapshot of the node, if there is one, followed by these WAL entries.
-    State(Option<&'a dyn Node>, &'a [Vec<u8>]),
+    /// A snapshot.
+    State(&'a WriteSnapshot),
 }
 
 /// Writes an empty data directory, whose next start exceeds `incarnation`.
@@ -101,14 +101,9 @@ pub(super) fn write(
     wal::claim(&mut disk, identity, incarnation, matches!(contents, Contents::Empty { is_replaced: true }))?;
     notes.iter().try_for_each(|(name, text)| write_note(&mut disk, name, text))?;
     let (_, mut log) = Log::open(disk, identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;
-    if let Contents::State(node, entries) = contents {
+    if let Contents::State(write) = contents {
         let snapshot = log.begin_snapshot(0, 0);
-        snapshot.write(&mut log.beside()?, |put| {
-            if let Some(node) = node {
-                node.snapshot(put);
-            }
-            entries.iter().for_each(|piece| put(piece));
-        })?;
+        snapshot.write(&mut log.beside()?, write)?;
         log.end_snapshot(snapshot);
     }
     Ok(log.close()?)

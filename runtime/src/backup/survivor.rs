@@ -14,6 +14,7 @@ use anabranch_core::code::{PUT, log, read_log};
 use anabranch_core::data::Data;
 use anabranch_core::link::extent::Extent;
 use anabranch_core::node::{NodeIndex, Protocol, Purpose, shard_of, shards};
+use anabranch_core::replica::WriteSnapshot;
 use anabranch_core::wal::{self, Catalog, Identity};
 use anabranch_core::wire::Reader;
 use std::fs::{self, File};
@@ -159,7 +160,11 @@ fn convert(
             (None, entries, format!("the commands before slot {next}"))
         }
     };
-    let contents = Contents::State(node.as_deref(), std::slice::from_ref(&entries));
+    let write: WriteSnapshot = Box::new(move |put| {
+        node.iter().for_each(|node| node.snapshot(put));
+        put(&entries);
+    });
+    let contents = Contents::State(&write);
     state::write(open_disk(&scratch.directory(&name))?, &identity, 0, &notes, &contents)?;
 
     let segment = disk.list()?.into_iter().rfind(|file| file.ends_with(".log")).unwrap_or_default();
