@@ -409,6 +409,13 @@ fn refused(command: &mut Command) -> String {
     String::from_utf8(command.output().expect("it starts").stderr).expect("text")
 }
 
+#[track_caller]
+fn wait_until_ready(dir: &Path) {
+    let status = Command::new(BIN).arg("status").arg(dir.join("kv.toml")).args(["--wait", "60s"]).output();
+    let status = status.expect("it starts");
+    assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stdout));
+}
+
 /// Returns the names of the nodes that run at the end.
 fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kv-members-{count}"));
@@ -434,6 +441,8 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
             ask(&mut socket, "INCR n\r\n", &format!(":{n}\r\n"));
         }
     }
+    // A killed node must have restarted, or else it does not stop gracefully, and a copy of its directory is refused.
+    wait_until_ready(&dir);
     kill("-TERM", &running.0.id().to_string());
     assert!(running.0.wait().expect("it ends").success());
 
@@ -467,11 +476,8 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     std::fs::remove_file(copy.join("kv.toml")).expect("it is there");
     let (_other, other, _) = start_with(&copy, options);
     ask(&mut connect(other), "INCRBY n 100\r\n", ":111\r\n");
-    let status = Command::new(BIN).arg("status").arg(copy.join("kv.toml")).args(["--wait", "60s"]).output();
-    assert!(
-        status.expect("it starts").status.success(),
-        "those that have joined have ports of their own, too"
-    );
+    // Those that have joined have ports of their own, too.
+    wait_until_ready(&copy);
     nodes.into_iter().map(|(name, _)| name).collect()
 }
 
