@@ -1,9 +1,11 @@
 //! A new version of a program keeps the stored rows, or refuses to start.
 
 use anabranch::client::Client;
+use anabranch::core::code;
 use anabranch::core::machine::Machine;
-use anabranch::core::node::Protocol;
+use anabranch::core::node::{Protocol, Setup};
 use anabranch::core::value::Value;
+use anabranch::core::wal::{self, Catalog, Identity, Log, LogOptions};
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::rescale::{rescale, rescale_roles};
@@ -375,10 +377,10 @@ fn the_clones_of_a_state_machine_keep_only_their_own_keys() {
         let position = four.find_node(&format!("store.0.{partition}")).unwrap();
         let (mut disk, mut node) = (
             anabranch::wal::FsDisk::open(&four.node_dir(position)).unwrap(),
-            protocol.node(anabranch::core::node::Setup::first(four.layout(), position)),
+            protocol.node(Setup::first(four.layout(), position)),
         );
-        let identity = anabranch::core::wal::owner(&mut disk).unwrap();
-        let recovered = anabranch::core::wal::read(&mut disk, &identity).unwrap();
+        let identity = wal::owner(&mut disk).unwrap();
+        let recovered = wal::read(&mut disk, &identity).unwrap();
         recovered.rebuild(protocol, 0, &mut *node).unwrap();
         let mut length = 0;
         node.snapshot(&mut |piece| length += piece.len());
@@ -388,4 +390,49 @@ fn the_clones_of_a_state_machine_keep_only_their_own_keys() {
     let bytes: usize = (0..4).map(stored).sum();
     assert!(bytes < 2 * 2 * KEYS as usize, "{bytes}");
     assert_eq!(submit_all(protocol, &four), Ok(KEYS as usize));
+}
+
+#[test]
+fn a_large_table_is_merged_from_segments_that_another_version_wrote() {
+    let (dir, old, new) =
+        (TempDir::new("upgrades-large"), first::shop::protocol(), migrated::shop::protocol());
+    let deployment = deployment(old, 1, &dir);
+    fill(old, &deployment);
+    let position = deployment.find_node("store.0").unwrap();
+    let disk = || anabranch::wal::FsDisk::open(&deployment.node_dir(position)).unwrap();
+    let identity = Identity { catalog: Catalog::of(old, 0).encode(), ..wal::owner(&mut disk()).unwrap() };
+
+    let options = LogOptions { segment_bytes: 1 << 20, reserve_bytes: 0 };
+    let (mut log, tag) = (Log::open(disk(), &identity, options).unwrap().1, old.logged[0].tag.into());
+    let mut rows = BTreeMap::from_iter((0..KEYS).map(|key| (key, key + 1)));
+    for round in 0..30 {
+        let (mut batch, mut changes, mut record) = (log.batch(), Vec::new(), Vec::new());
+        for step in round * 10_000..(round + 1) * 10_000 {
+            let key = KEYS + step * 7919 % 200_003;
+            if step % 5 == 0 {
+                code::log(&mut changes, tag, code::DELETE);
+                key.encode(&mut changes);
+                rows.remove(&key);
+            } else {
+                code::log(&mut changes, tag, code::PUT);
+                (key, step, 0u64).encode(&mut changes);
+                rows.insert(key, step);
+            }
+        }
+        wal::push_tick(&mut record, &mut changes);
+        batch.push(1000 + round, &mut record, log.durable());
+        log.commit(&batch).unwrap();
+    }
+    log.close().unwrap();
+    assert!(!wal::read(&mut disk(), &identity).unwrap().segments.is_empty(), "long segments stay on disk");
+
+    // The migration makes a snapshot due.
+    while wal::read(&mut disk(), &identity).unwrap().snapshot.is_none() {
+        assert_eq!(found(new, &deployment), Ok(KEYS));
+    }
+    let mut node = new.node(Setup::first(deployment.layout(), position));
+    let changes = wal::read(&mut disk(), &identity).unwrap().rebuild(new, 0, &mut *node);
+    assert_eq!(changes, Ok(Vec::new()), "nothing of the other version is left");
+    let expected = rows.into_iter().map(|row| row.to_value());
+    assert!(node.rows("orders").unwrap().into_iter().eq(expected));
 }

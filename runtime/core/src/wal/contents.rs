@@ -213,3 +213,83 @@ impl Contents {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::code::{DELETE, PUT, log};
+    use crate::data::Data;
+    use crate::wal::push_tick;
+    use anabranch_test_support::Rng;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn current_rows_come_once_and_images_in_order_wherever_pieces_end() {
+        // Without roles: the table `t(k: u64 => v: String)` with tag 1, and `m.load(n: u64, b: Bytes)` with tag 2.
+        let catalog =
+            b"\0\x04\x02t\x02\x02\x04\x02k\x02\0\x40\x02v\x04\x0cm.load\x04\0\x04\x02n\x02\0\x40\x02b\x05";
+        let images = [vec![], vec![7; 500], vec![8; 30]];
+        let load = |image: usize, out: &mut Vec<u8>| {
+            log(out, 2, PUT);
+            (image as u64, crate::data::Bytes::from(images[image].clone())).encode(out);
+        };
+        for (keys, piece) in [(5, 1), (5, 1000), (200, 7), (200, 64)] {
+            let (mut rng, mut snapshot, mut records) = (Rng(keys), Vec::new(), Vec::new());
+            let mut rows =
+                BTreeMap::from_iter((0..keys / 2).map(|key| (key, "first".repeat(key as usize % 9))));
+            load(0, &mut snapshot);
+            for (key, value) in &rows {
+                log(&mut snapshot, 1, PUT);
+                (*key, value.clone()).encode(&mut snapshot);
+            }
+            load(1, &mut snapshot);
+            for tick in 0..300 {
+                let (key, mut changes, mut record) = (rng.below(keys), Vec::new(), Vec::new());
+                if rows.remove(&key).is_some() {
+                    log(&mut changes, 1, DELETE);
+                    key.encode(&mut changes);
+                }
+                if rng.below(3) > 0 {
+                    log(&mut changes, 1, PUT);
+                    (key, rows.entry(key).or_insert(tick.to_string()).clone()).encode(&mut changes);
+                }
+                if tick == 100 {
+                    load(2, &mut changes);
+                }
+                push_tick(&mut record, &mut changes);
+                records.push((tick, record));
+            }
+            let (segments, cut, ends) = Default::default();
+            let (snapshot, catalogs) =
+                (Some(snapshot.chunks(piece).map(<[u8]>::to_vec).collect()), vec![(0, catalog.to_vec())]);
+            let recovered = Recovered {
+                incarnation: 1,
+                replaced: false,
+                snapshot,
+                records,
+                segments,
+                catalogs,
+                tick: 0,
+                cut,
+                ends,
+            };
+
+            let (mut found, mut loaded) = (BTreeMap::new(), Vec::new());
+            let contents = recovered.contents(&Migrations::default(), &|_| false, &|_, _, _| None).unwrap();
+            let visited = contents.for_each(|_, row| {
+                match row {
+                    Row::Whole(row) => {
+                        let (key, value) = <(u64, String)>::decode(&mut Reader::new(row))?;
+                        assert_eq!(found.insert(key, value), None);
+                    }
+                    Row::Image { next, at, bytes, .. } => {
+                        loaded.extend((at == 0).then(Vec::new));
+                        loaded[next as usize].extend_from_slice(bytes);
+                    }
+                }
+                Ok::<(), RebuildError>(())
+            });
+            assert_eq!((visited, found, &loaded[..]), (Ok(()), rows, &images[..]));
+        }
+    }
+}

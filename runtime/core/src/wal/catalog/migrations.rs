@@ -4,6 +4,7 @@ use super::Catalog;
 use crate::node::{Migration, Protocol};
 
 /// The migrations of one role and its parts.
+#[derive(Default)]
 pub struct Migrations {
     declared: Vec<Migration>,
     /// The durable relations of the new program.
