@@ -1,5 +1,0 @@
-//! The integration tests of this crate, in one binary so that they are linked once.
-
-mod served;
-mod transcripts;
-mod verified;
