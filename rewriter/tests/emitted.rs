@@ -1,5 +1,5 @@
-//! Checks that the checked-in scaled protocols are current. Every `*.plan.toml` under `protocols`, `benches/paper` and
-//! `examples/raft` is applied to the named protocol in its crate, and compared with the `.rs` and `.toml` beside it.
+//! Checks that the checked-in scaled protocols are current. Every `*.plan.toml` under `protocols`, `benches/paper`, `examples/raft`
+//! and `examples/objects` is applied to the named protocol in its crate, and compared with the `.rs` and `.toml` beside it.
 //! `ANABRANCH_UPDATE=1` rewrites the `.rs` files. The command writes deployment files, so only their sizes are compared.
 
 use anabranch_rewriter::plan;
@@ -44,6 +44,7 @@ fn plans_give_what_is_checked_in() {
     files(&root, &mut all);
     files(&root.join("../benches/paper/src"), &mut all);
     files(&root.join("../examples/raft/tests"), &mut all);
+    files(&root.join("../examples/objects/src"), &mut all);
     let plans: Vec<&PathBuf> = all.iter().filter(|p| p.to_string_lossy().ends_with(".plan.toml")).collect();
     assert!(!plans.is_empty());
     let mut stale = Vec::new();
