@@ -15,9 +15,13 @@ fn protocols(directory: &Path) -> Vec<Protocol> {
         if path.is_dir() && !path.ends_with("tests") {
             all.extend(protocols(&path));
         } else if path.extension().is_some_and(|e| e == "rs") {
-            for found in parse_file(&std::fs::read_to_string(&path).unwrap()) {
+            let text = std::fs::read_to_string(&path).unwrap();
+            // Like `anabranch check`, ignore warnings about the rewriter's output, which has its modules expanded.
+            let is_generated = text.contains("scaled. Written by `anabranch rewrite`");
+            for found in parse_file(&text) {
                 let messages: Vec<_> = found.outcome.diagnostics.iter().map(ToString::to_string).collect();
-                assert!(messages.is_empty(), "{}:\n{}", path.display(), messages.join("\n"));
+                let is_clean = messages.is_empty() || is_generated && found.outcome.protocol.is_some();
+                assert!(is_clean, "{}:\n{}", path.display(), messages.join("\n"));
                 all.extend(found.outcome.protocol);
             }
         }

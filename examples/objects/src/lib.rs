@@ -7,9 +7,6 @@
 use anabranch::{Data, Req};
 use std::time::Duration;
 
-/// An object's size and etag. The etag is a digest of the contents, such as MD5.
-pub type Object = (u64, u128);
-
 /// A precondition on the object that a change replaces or deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Condition {
@@ -62,36 +59,80 @@ pub enum Job {
     Upload(Option<Req>, String, Step),
 }
 
-/// Checks a precondition against the current object.
-pub fn check(condition: Condition, current: Option<Object>) -> Result<(), Error> {
-    let holds = match condition {
-        Condition::Any => true,
-        Condition::Absent => current.is_none(),
-        Condition::Etag(etag) => current.is_some_and(|object| object.1 == etag),
-    };
-    if holds { Ok(()) } else { Err(Error::PreconditionFailed) }
+/// `current` is the size and etag of the object, if there is one.
+fn holds(condition: Condition, current: Option<(u64, u128)>) -> bool {
+    match (condition, current) {
+        (Condition::Any, _) | (Condition::Absent, None) => true,
+        (Condition::Etag(etag), Some(object)) => object.1 == etag,
+        _ => false,
+    }
 }
 
 /// Checks that `size` bytes may replace `replaced` bytes under `key`. `free` is the unused quota, if the bucket exists.
-pub fn admit(key: &str, size: u64, replaced: u64, free: Option<u64>) -> Result<(), Error> {
+fn may_store(key: &str, size: u64, replaced: u64, free: Option<u128>) -> Result<(), Error> {
     match free {
         None => Err(Error::NotFound),
         Some(_) if key.is_empty() || key.len() > 1024 => Err(Error::InvalidKey),
-        Some(free) if size.saturating_sub(replaced) > free => Err(Error::OverQuota),
+        Some(free) if u128::from(size.saturating_sub(replaced)) > free => Err(Error::OverQuota),
         Some(_) => Ok(()),
+    }
+}
+
+/// Checks that an object of `size` bytes may replace the current one.
+pub fn may_put(
+    key: &str,
+    size: u64,
+    condition: Condition,
+    current: Option<(u64, u128)>,
+    free: Option<u128>,
+) -> Result<(), Error> {
+    match holds(condition, current) {
+        true => may_store(key, size, current.map_or(0, |object| object.0), free),
+        false => Err(Error::PreconditionFailed),
+    }
+}
+
+/// Checks that the current object may be deleted.
+pub fn may_delete(condition: Condition, current: Option<(u64, u128)>) -> Result<(), Error> {
+    match current {
+        None => Err(Error::NotFound),
+        Some(_) if holds(condition, current) => Ok(()),
+        Some(_) => Err(Error::PreconditionFailed),
+    }
+}
+
+/// The number of the part that a step writes, or else 0.
+pub fn part_number(step: Step) -> u64 {
+    if let Step::Part(number, _) = step { number } else { 0 }
+}
+
+/// Checks a step of the upload under `key`. `replaced` is the present size of the part that it writes.
+pub fn may_upload(
+    key: &str,
+    step: Step,
+    is_open: bool,
+    replaced: u64,
+    free: Option<u128>,
+) -> Result<(), Error> {
+    match step {
+        Step::Begin(_) if is_open => Err(Error::PreconditionFailed),
+        Step::Begin(_) => may_store(key, 0, 0, free),
+        _ if !is_open => Err(Error::NotFound),
+        Step::Part(_, size) => may_store(key, size, replaced, free),
+        Step::Complete(_) | Step::Abort => Ok(()),
     }
 }
 
 anabranch::protocol! {
     /// Buckets of objects. Each bucket is linearizable, and stays within its quota.
     protocol objects;
-    use crate::{Condition, Error, Job, Step, admit, check};
+    use crate::{Condition, Error, Job, Step, may_delete, may_put, may_upload, part_number};
 
     role store;
 
     /// Creates a bucket that holds up to `quota` bytes.
     request create(bucket: String, quota: u64) -> () else Error at store by bucket;
-    /// Creates or replaces an object.
+    /// Creates or replaces an object. `etag` is a digest of its contents, such as MD5.
     request put(bucket: String, key: String, size: u64, etag: u128, condition: Condition)
         -> () else Error at store by bucket;
     /// Reads an object.
@@ -113,18 +154,20 @@ anabranch::protocol! {
         durable table part(bucket: String, key: String, number: u64 => size: u64);
         view stored(bucket => sum(size as u128)) <= object(bucket, _, size, _);
         view staged(bucket => sum(size as u128)) <= part(bucket, _, _, size);
+        view gathered(bucket, key => sum(size as u128)) <= part(bucket, key, _, size);
 
         // --- Reads ---
         reply get(req, size, etag) <~ get(req, b, key), object(b, key, size, etag);
         refuse get(req, Error::NotFound) <~ get(req, b, key), !object(b, key, ..);
 
-        event page(b, req => least(n, (key, size, etag))) <= list(req, b, prefix, after, limit), let n = limit.min(1000),
-            object(b, key, size, etag), if key.starts_with(&prefix) && key > after;
+        event page(b, req => least(n, (key, size, etag))) <= list(req, b, prefix, after, limit),
+            let n = limit.min(1000), object(b, key, size, etag), if key.starts_with(&prefix) && key > after;
         reply list(req, page[b, req].unwrap_or_default()) <~ list(req, b, ..);
 
         // --- Scheduling: one change per bucket and tick ---
         use module turns((bucket: String), Job, jobs, turn);
-        timer expire(bucket: String, key: String) after lifetime while open(bucket, key, lifetime);
+        // With `after`, partitions would have to restart together, since a restart fires such a timer again.
+        timer expire(bucket: String, key: String) every lifetime while open(bucket, key, lifetime);
         jobs(b, Job::Create(req, bytes)) <= create(req, b, bytes);
         jobs(b, Job::Put(req, key, size, etag, condition)) <= put(req, b, key, size, etag, condition);
         jobs(b, Job::Delete(req, key, condition)) <= delete(req, b, key, condition);
@@ -132,8 +175,8 @@ anabranch::protocol! {
         jobs(b, Job::Upload(Some(req), key, step)) <= upload(req, b, key, step);
         jobs(b, Job::Upload(None, key, Step::Abort)) <= expire(b, key);
 
-        event free(bucket: String => bytes: u64);
-        free(b, bytes.saturating_sub(used as u64)) <= turn(b, _), quota(b, bytes),
+        event free(bucket: String => bytes: u128);
+        free(b, u128::from(bytes).saturating_sub(used)) <= turn(b, _), quota(b, bytes),
             let used = stored[b].unwrap_or(0).saturating_add(staged[b].unwrap_or(0));
 
         // --- Buckets and objects ---
@@ -146,20 +189,19 @@ anabranch::protocol! {
         event write(bucket: String => key: String, size: u64, etag: u128);
         object(b, key, size, etag) <+ write(b, key, size, etag);
 
-        on turn(b, Job::Put(req, key, size, etag, condition)), let current = object[b, key],
-            let result = check(condition, current).and(admit(&key, size, current.map_or(0, |object| object.0), free[b])) {
+        on turn(b, Job::Put(req, key, size, etag, condition)),
+            let result = may_put(&key, size, condition, object[b, key], free[b]) {
             write(b, key, size, etag) <= if result.is_ok();
             reply put(req) <~ if result.is_ok();
             refuse put(req, error) <~ let Err(error) = result;
         }
-        on turn(b, Job::Delete(req, key, condition)), let current = object[b, key],
-            let result = current.ok_or(Error::NotFound).and(check(condition, current)) {
+        on turn(b, Job::Delete(req, key, condition)), let result = may_delete(condition, object[b, key]) {
             object(b, key, ..) <- if result.is_ok();
             reply delete(req) <~ if result.is_ok();
             refuse delete(req, error) <~ let Err(error) = result;
         }
         on turn(b, Job::Rename(req, key, to)), object(b, key, size, etag),
-            let result = check(Condition::Absent, object[b, to]).and(admit(&to, size, size, free[b])) {
+            let result = may_put(&to, 0, Condition::Absent, object[b, to], free[b]) {
             object(b, key, ..) <- if result.is_ok();
             write(b, to, size, etag) <= if result.is_ok();
             reply rename(req) <~ if result.is_ok();
@@ -168,31 +210,26 @@ anabranch::protocol! {
         refuse rename(req, Error::NotFound) <~ turn(b, Job::Rename(req, key, _)), !object(b, key, ..);
 
         // --- Multipart uploads ---
-        on turn(b, Job::Upload(who, key, step)), let is_open = open[b, key].is_some(),
-            let result = (match step {
-                Step::Begin(_) if is_open => Err(Error::PreconditionFailed),
-                Step::Begin(_) => admit(&key, 0, 0, free[b]),
-                _ if !is_open => Err(Error::NotFound),
-                Step::Part(number, size) => admit(&key, size, part[b, key, number].unwrap_or(0), free[b]),
-                _ => Ok(()),
-            }) {
+        event accepted(bucket: String => key: String, step: Step);
+        on turn(b, Job::Upload(who, key, step)), let number = part_number(step),
+            let result = may_upload(&key, step, open[b, key].is_some(), part[b, key, number].unwrap_or(0),
+                free[b]) {
             accepted(b, key, step) <= if result.is_ok();
             reply upload(req) <~ let Some(req) = who, if result.is_ok();
             refuse upload(req, error) <~ let Some(req) = who, let Err(error) = result;
         }
-        event accepted(bucket: String => key: String, step: Step);
         open(b, key, lifetime) <+ accepted(b, key, Step::Begin(lifetime));
         part(b, key, number, size) <+ accepted(b, key, Step::Part(number, size));
-        event total(b => sum(size as u128)) <= accepted(b, key, Step::Complete(_)), part(b, key, _, size);
-        write(b, key, total[b].unwrap_or(0) as u64, etag) <= accepted(b, key, Step::Complete(etag));
+        write(b, key, size, etag) <= accepted(b, key, Step::Complete(etag)),
+            let Some(size) = u64::try_from(gathered[b, key].unwrap_or(0)).ok();     // it is within the quota
         on accepted(b, key, Step::Complete(_) | Step::Abort) {
             open(b, key, _) <-;
             part(b, key, ..) <-;
         }
     }
 
-    never over_quota(b) <= quota(b, bytes) at p, let used = sum(n <= stored(b, n) at p) + sum(n <= staged(b, n) at p),
-        if used > bytes as u128;
+    never over_quota(b) <= quota(b, bytes) at p,
+        let used = sum(n <= stored(b, n) at p) + sum(n <= staged(b, n) at p), if used > bytes as u128;
     never without_bucket(b, key) <= object(b, key, ..) at p, !quota(b, _) at p;
     never orphan(b, key) <= part(b, key, ..) at p, !open(b, key, _) at p;
     sometimes replacing(b, key) <= part(b, key, ..) at p, object(b, key, ..) at p;

@@ -54,7 +54,12 @@ pub struct Bulk {
 impl Bulk {
     pub fn connect(cluster: &Cluster, count: u64, partitions: u32) -> Result<Bulk> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        Ok(Bulk { client: runtime.block_on(Client::connect(&cluster.deployment()?))?, runtime, count, partitions })
+        Ok(Bulk {
+            client: runtime.block_on(Client::connect(&cluster.deployment()?))?,
+            runtime,
+            count,
+            partitions,
+        })
     }
 
     /// Runs `request` for each number below `count` whose bucket is in `partition`. Returns the longest latency.
@@ -120,7 +125,11 @@ impl Bulk {
                 for listed in page {
                     let n = listed.1;
                     let is_loaded = n < self.count && n % BUCKETS == number && listed == object(n);
-                    ensure!(is_loaded && listed.0 > after, "{} lists {listed:?} after {after:?}", bucket(number));
+                    ensure!(
+                        is_loaded && listed.0 > after,
+                        "{} lists {listed:?} after {after:?}",
+                        bucket(number)
+                    );
                     (after, found) = (listed.0, found + 1);
                 }
             }

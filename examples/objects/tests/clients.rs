@@ -52,7 +52,9 @@ impl Gateway {
     pub fn post(&mut self, request: &str, body: &Json) -> Result<(u16, Json)> {
         let endpoint = match self.endpoints.entry(request.into()) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Endpoint::new(&format!("http://{}/{request}", self.address), None)?),
+            Entry::Vacant(entry) => {
+                entry.insert(Endpoint::new(&format!("http://{}/{request}", self.address), None)?)
+            }
         };
         endpoint.reuse_connections(true);
         let response = self.runtime.block_on(endpoint.post(body.to_string(), 1 << 20))?;
@@ -71,7 +73,10 @@ impl Gateway {
                     several => Value::tuple(several.iter().cloned()),
                 })
             }
-            422 => Err(CallError::Refused(from_json(info.error.as_ref().unwrap_or(&Schema::Unit), &body["error"])?)),
+            422 => Err(CallError::Refused(from_json(
+                info.error.as_ref().unwrap_or(&Schema::Unit),
+                &body["error"],
+            )?)),
             424 => Err(CallError::Unknown(body.to_string())),
             503 => Err(CallError::NotSent(body.to_string())),
             _ => bail!("{request}{args:?} got status {status}: {body}"),
@@ -107,7 +112,8 @@ impl Clients {
         let clients = Clients { progress: Mutex::new(progress), start };
         let result = scope(|scope| -> Result<T> {
             let (clients, stop) = (&clients, &stop);
-            let threads = Vec::from_iter((0..CLIENTS).map(|id| scope.spawn(move || clients.run(id, address, stop))));
+            let threads =
+                Vec::from_iter((0..CLIENTS).map(|id| scope.spawn(move || clients.run(id, address, stop))));
             let result = clients.wait().and_then(|()| steps(clients));
             stop.store(true, Relaxed);
             threads.into_iter().try_for_each(|thread| thread.join().expect("a client does not panic"))?;
@@ -151,7 +157,9 @@ impl Clients {
     /// Waits until every client has got 40 more responses.
     pub fn wait(&self) -> Result<()> {
         let before = self.lock().responses;
-        until("all clients get responses", || (0..CLIENTS).all(|id| self.lock().responses[id] >= before[id] + 40))
+        until("all clients get responses", || {
+            (0..CLIENTS).all(|id| self.lock().responses[id] >= before[id] + 40)
+        })
     }
 
     /// Runs a step, and returns the longest time between two responses to a client during it.
@@ -180,7 +188,9 @@ impl Clients {
 pub fn list_restored(gateway: &mut Gateway, history: &mut History, events: &[usize]) -> Result<()> {
     for (bucket, event) in events.iter().enumerate() {
         let mut list = || gateway.call("list", &whole(bucket)).ok()?.ok();
-        until("a restored bucket is listed", || list().map(|page| history.events[*event].value = page).is_some())?;
+        until("a restored bucket is listed", || {
+            list().map(|page| history.events[*event].value = page).is_some()
+        })?;
     }
     Ok(())
 }

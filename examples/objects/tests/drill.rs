@@ -62,7 +62,10 @@ fn steps(options: &Options, directory: &Path) -> Result<()> {
         })?;
         println!("longest wait during the backup: {wait:.1?}");
         cluster.run(V1, "backup --verify objects.backup")?;
-        println!("longest wait during the upgrade: {:.1?}", clients.longest_wait(|| upgrade(&mut cluster, clients))?);
+        println!(
+            "longest wait during the upgrade: {:.1?}",
+            clients.longest_wait(|| upgrade(&mut cluster, clients))?
+        );
         Ok(events)
     })?;
     Bulk::connect(&cluster, objects, options.partitions())?.check().context("after the upgrade")?;
@@ -93,13 +96,18 @@ fn found(options: &Options, directory: &Path, port: u16, line: &str) -> Result<C
 
 /// Runs `work` for one partition after the other, so that the busiest host is that partition's primary. Returns the sum
 /// of the busiest hosts' CPU times, and the longest latency.
-fn cost(options: &Options, cluster: &Cluster, work: impl Fn(u32) -> Result<Duration>) -> Result<(f64, Duration)> {
+fn cost(
+    options: &Options,
+    cluster: &Cluster,
+    work: impl Fn(u32) -> Result<Duration>,
+) -> Result<(f64, Duration)> {
     let cpu = || cluster.hosts.iter().map(Process::cpu).collect::<Result<Vec<_>>>();
     let (mut total, mut longest) = (Duration::ZERO, Duration::ZERO);
     for partition in 0..options.partitions() {
         let before = cpu()?;
         longest = longest.max(work(partition)?);
-        total += cpu()?.into_iter().zip(before).map(|(after, before)| after - before).max().unwrap_or_default();
+        total +=
+            cpu()?.into_iter().zip(before).map(|(after, before)| after - before).max().unwrap_or_default();
     }
     Ok((total.as_secs_f64() * 1e6, longest))
 }
@@ -122,10 +130,12 @@ fn load(options: &Options, cluster: &Cluster) -> Result<Vec<f64>> {
     for host in 0..options.hosts() {
         // Only a primary reports the rows of its tables.
         let local = nodes.iter().filter(|node| node["host"] == address(host));
-        let rows: f64 = local.filter_map(|node| node["stats"]["table_rows"]["object"].as_f64()).fold(0.0, |a, b| a + b);
-        let (share, bytes) = (100.0 * rows / objects, (steady[host] - empty[host]) / objects);
+        let rows: u64 = local.filter_map(|node| node["stats"]["table_rows"]["object"].as_u64()).sum();
+        let (share, bytes) = (100.0 * rows as f64 / objects, (steady[host] - empty[host]) / objects);
         let ratio = peak[host] / steady[host];
-        println!("host {host}, primary for {share:.0}% of the objects: {bytes:.0} B each, peak {ratio:.2}× steady");
+        println!(
+            "host {host}, primary for {share:.0}% of the objects: {bytes:.0} B each, peak {ratio:.2}× steady"
+        );
     }
 
     // A small table builds its ordered index at the first read, which is not the cost of a page.
@@ -140,13 +150,16 @@ fn expire_upload(gateway: &mut Gateway) -> Result<()> {
     let upload = |step| json!({ "bucket": "customer-0000000", "key": "abandoned", "step": step });
     let (begin, part) = (upload(json!({ "Begin": "50ms" })), upload(json!({ "Part": [1, 10] })));
     until("an upload begins", || matches!(gateway.post("upload", &begin), Ok((200, _))))?;
-    until("the upload expires", || gateway.post("upload", &part).is_ok_and(|(_, body)| body["error"] == "NotFound"))
+    until("the upload expires", || {
+        gateway.post("upload", &part).is_ok_and(|(_, body)| body["error"] == "NotFound")
+    })
 }
 
 /// Kills a host that has a primary, and starts it again.
 fn kill_host(cluster: &mut Cluster, clients: &Clients, steady: &[f64]) -> Result<()> {
     let nodes = cluster.ready()?;
-    let host = (0..steady.len()).find(|host| nodes.iter().any(|node| is_primary_on(node, *host))).unwrap_or(0);
+    let host =
+        (0..steady.len()).find(|host| nodes.iter().any(|node| is_primary_on(node, *host))).unwrap_or(0);
     let wait = clients.longest_wait(|| {
         cluster.hosts[host].stop(SIGKILL)?;
         if cluster.hosts.len() > 1 {

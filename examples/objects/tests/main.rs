@@ -20,7 +20,8 @@ fn main() -> anyhow::Result<()> {
     if std::env::args().any(|word| word.starts_with("--objects") || word == "--no-replicas") {
         return drill::run(&drill::Options::parse());
     }
-    let small = || drill::run(&drill::Options::parse_from(["drill", "--objects", "4000", "--partitions", "2"]));
+    let small =
+        || drill::run(&drill::Options::parse_from(["drill", "--objects", "4000", "--partitions", "2"]));
     let tests = vec![
         Trial::test("buckets_are_linearizable", || {
             simulate();

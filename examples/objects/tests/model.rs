@@ -4,16 +4,19 @@ use anabranch::Data;
 use anabranch::core::value::Value;
 use anabranch_verifier::check::Model;
 use anabranch_verifier::random::Rng;
-use objects::{Condition, Error, Object, Step};
+use objects::{Condition, Error, Step};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The size and the etag.
+type Object = (u64, u128);
 
 /// The name of a bucket that [`request`] uses.
 pub fn bucket(number: usize) -> Value {
     Value::str(&format!("checked-{number}"))
 }
 
-/// Generates a client's or a run's request with this number. Uploads do not expire, since the model has no clock.
+/// Generates a request; those with the first numbers create buckets. Uploads do not expire, since the model has no clock.
 pub fn request(rng: &mut Rng, number: u32, buckets: usize) -> (String, Vec<Value>) {
     let key = |rng: &mut Rng| Value::str(["a/1", "a/2", "b", "a/1", "a/2", "b", ""][rng.below(7)]);
     let (size, etag) = (rng.below(50) as u64, rng.below(4) as u128);
@@ -26,7 +29,9 @@ pub fn request(rng: &mut Rng, number: u32, buckets: usize) -> (String, Vec<Value
         5..7 => ("get", vec![key(rng)]),
         7 => ("delete", vec![key(rng), condition.to_value()]),
         8 => ("rename", vec![key(rng), key(rng)]),
-        9..11 => ("list", vec![Value::str(["", "a/"][rng.below(2)]), key(rng), (rng.below(4) as u64).to_value()]),
+        9..11 => {
+            ("list", vec![Value::str(["", "a/"][rng.below(2)]), key(rng), (rng.below(4) as u64).to_value()])
+        }
         _ => ("upload", vec![key(rng), step.to_value()]),
     };
     (name.into(), [vec![bucket(rng.below(buckets))], rest].concat())
@@ -86,18 +91,26 @@ impl Bucket {
     /// Executes a request without regard to [`Bucket::validate`]. The caller discards the state after an error.
     fn execute(&mut self, request: &str, args: &[Value]) -> Result<Value, Error> {
         match (request, &args[1..]) {
-            ("create", [quota]) => require(self.quota.replace(typed(quota)).is_none(), Error::PreconditionFailed)?,
+            ("create", [quota]) => {
+                require(self.quota.replace(typed(quota)).is_none(), Error::PreconditionFailed)?
+            }
             ("put", [key, size, etag, condition]) => {
                 expect(typed(condition), self.objects.insert(typed(key), (typed(size), typed(etag))))?;
             }
-            ("get", [key]) => return self.objects.get(&typed::<String>(key)).map(Data::to_value).ok_or(Error::NotFound),
+            ("get", [key]) => {
+                return self.objects.get(&typed::<String>(key)).map(Data::to_value).ok_or(Error::NotFound);
+            }
             ("delete", [key, condition]) => expect(typed(condition), Some(self.take(key)?))?,
             ("rename", [key, to]) => {
                 let object = self.take(key)?;
-                require(key != to && self.objects.insert(typed(to), object).is_none(), Error::PreconditionFailed)?;
+                require(
+                    key != to && self.objects.insert(typed(to), object).is_none(),
+                    Error::PreconditionFailed,
+                )?;
             }
             ("list", [prefix, after, limit]) => {
-                let (prefix, after, limit): (String, String, u64) = (typed(prefix), typed(after), typed(limit));
+                let (prefix, after, limit): (String, String, u64) =
+                    (typed(prefix), typed(after), typed(limit));
                 let page = self.objects.iter().filter(|(key, _)| key.starts_with(&prefix) && **key > after);
                 let page = page.take(limit as usize).map(|(key, &(size, etag))| (key.clone(), size, etag));
                 return Ok(Vec::from_iter(page).to_value());

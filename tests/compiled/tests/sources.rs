@@ -48,7 +48,9 @@ fn every_protocol_runs_from_its_source() {
     assert!(all.len() >= 24, "{} protocols", all.len());
     let (mut wrong, mut silent) = (Vec::new(), Vec::new());
     // Scaled protocols are compared with their originals below, and by `tests/against.rs`.
-    let is_original = |p: &Protocol| !p.is_sharded() && p.roles.iter().all(|r| r.part_of.is_none());
+    let is_original = |p: &Protocol| {
+        p.name != "objects_scaled" && !p.is_sharded() && p.roles.iter().all(|r| r.part_of.is_none())
+    };
     for (protocol, items) in all.into_iter().filter(|(p, _)| is_original(p)) {
         let began = std::time::Instant::now();
         let budget = if protocol.rules.len() > 50 { 60_000 } else { 20_000 };
