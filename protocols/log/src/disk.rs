@@ -17,6 +17,7 @@ use anabranch::wal::FsDisk;
 use anabranch::{Bytes, Data};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

@@ -70,7 +70,7 @@ impl Run {
         let earlier = self.epochs.range((key.0, 0)..key).next_back().into_iter();
         let records = Vec::from_iter(earlier.flat_map(|it| &it.1.records).take(inherited as usize).cloned());
         let mut expected = self.protocol.node(self.setup(key.0));
-        wal::Upgrade::default().replay(&records.concat(), &mut *expected).expect("a node reads its records");
+        wal::replay_records(&records.concat(), &mut *expected).expect("a node reads its records");
         let data = |node: &dyn Node| node.some_rows("data", 0, usize::MAX).map(BTreeSet::from_iter);
         let is_new =
             self.epochs.insert(key, Epoch { records, inherited, committed: 0, taken: None }).is_none();
