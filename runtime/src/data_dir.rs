@@ -145,6 +145,10 @@ impl Store {
         if let Some(cut) = &recovered.cut {
             tracing::warn!(node = %identity.node, ?cut, "the WAL's torn tail was truncated");
         }
+        let data_dir = deployment.data_dir.clone();
+        anabranch_core::machine::set_spool(Arc::new(move |pieces| {
+            crate::wal::spool(&data_dir, |put| pieces.for_each(|piece| put(&piece))).ok()
+        }));
         let (incarnation, rounds) = (recovered.incarnation, recovered.tick);
         let may_lose = may_lose(protocol, deployment, position);
         Ok(Store {

@@ -1,9 +1,13 @@
 //! Deterministic state machines, which rules feed with commands in slot order.
 
+mod held;
 mod history;
 mod image;
 mod map;
 
+pub(crate) use held::Held;
+#[doc(hidden)]
+pub use held::set_spool;
 pub use history::History;
 pub use image::Image;
 pub use map::SnapshotMap;

@@ -210,7 +210,7 @@ pub struct Promoted {
 pub trait Replica: Send + Sync {
     /// The protocol from which this replica's parts are created.
     fn parts(self: Arc<Self>) -> Arc<dyn Protocol>;
-    /// Shows the standby's state, unless it has none yet. The node is empty while it is being encoded or replaced.
+    /// Shows the standby's state, unless it has none yet. The node is empty while another thread encodes it.
     fn inspect(&self, look: &mut dyn FnMut(&dyn Node, &Notes));
     /// Whether the next round of the standby may encode or decode a large state.
     fn may_stall(&self) -> bool;

@@ -95,6 +95,10 @@ impl Wal {
     }
 }
 
+fn take_spare(state: &mut State) -> Box<dyn Node> {
+    state.spare.take().unwrap_or_else(|| state.node.fork().unwrap_or_else(unreadable))
+}
+
 impl Member {
     pub fn new(setup: ReplicaSetup) -> Member {
         let catalog = Catalog::of(&*setup.protocol, setup.node.position.role).encode().into();
@@ -148,22 +152,18 @@ impl Member {
         self.shared().state.upgrade()
     }
 
-    fn take_spare(&self, state: &mut State) -> Box<dyn Node> {
-        state.spare.take().unwrap_or_else(|| state.node.fork(self).unwrap_or_else(unreadable))
-    }
-
     /// Replays a little of the standby's backlog. Returns whether more can be replayed.
     pub fn catch_up(&self) -> bool {
         let Some(state) = self.state() else { return false };
         let state = &mut *lock(&state);
-        state.node.catch_up(self, PIECE, &mut state.events).unwrap_or_else(unreadable)
+        state.node.catch_up(PIECE, &mut state.events).unwrap_or_else(unreadable)
     }
 
     /// Makes or drops the spare node. That takes long, so it runs in a round of the standby.
     pub fn update_spare(&self) {
         let Some(state) = self.state() else { return };
         let (mut state, is_wanted) = (lock(&state), self.shared().leader.wants_spare());
-        state.spare = is_wanted.then(|| self.take_spare(&mut state));
+        state.spare = is_wanted.then(|| take_spare(&mut state));
         let mut shared = self.shared();
         shared.has_spare = is_wanted;
         shared.leader.report_at = 0;
@@ -208,8 +208,7 @@ impl Replica for Member {
     fn inspect(&self, look: &mut dyn FnMut(&dyn Node, &Notes)) {
         if let Some(state) = self.state() {
             let (state, empty) = (&mut *lock(&state), self.empty_node());
-            let node = state.node.is_at_hand().then(|| state.node.node(self).unwrap_or_else(unreadable));
-            look(node.flatten().map_or(&*empty, |node| &*node), &state.notes);
+            look(state.node.node().map_or(&*empty, |node| &*node), &state.notes);
         }
     }
 
@@ -256,7 +255,7 @@ impl Replica for Member {
         let mut state = lock(&state);
         let token = self.shared().leader.token;
         state.primary.as_ref().filter(|primary| Some(primary.token) == token)?;
-        let mut node = self.take_spare(&mut state);
+        let mut node = take_spare(&mut state);
         let has_events = !self.setup.protocol.events.is_empty();
         let later =
             has_events.then(|| state.node.replay_into(&mut *self.empty_node()).unwrap_or_else(unreadable));

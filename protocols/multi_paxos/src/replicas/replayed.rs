@@ -25,35 +25,12 @@ pub struct Replayed {
 }
 
 struct Shared {
-    form: Mutex<Form>,
+    node: Mutex<Box<dyn Node>>,
     /// A node is not `Sync`, so whoever holds it makes the fork that another thread needs.
     wants_fork: Mutex<Option<Sender<Box<dyn Node>>>>,
 }
 
-enum Form {
-    Live(Box<dyn Node>),
-    Encoded(SnapshotChunks),
-}
-
-impl Form {
-    fn node(&mut self, member: &Member) -> Result<&mut dyn Node, WireError> {
-        match self {
-            Form::Live(node) => Ok(&mut **node),
-            Form::Encoded(chunks) => {
-                let mut node = member.empty_node();
-                node.restore(chunks.clone())?;
-                *self = Form::Live(node);
-                self.node(member)
-            }
-        }
-    }
-}
-
 impl Shared {
-    fn new(form: Form) -> Arc<Shared> {
-        Arc::new(Shared { form: Mutex::new(form), wants_fork: Mutex::new(None) })
-    }
-
     fn serve_fork(&self, node: &dyn Node) {
         if let Some(waiter) = lock(&self.wants_fork).take() {
             // The receiver waits until it has the fork.
@@ -64,30 +41,20 @@ impl Shared {
 
 impl Replayed {
     pub fn new(node: Box<dyn Node>) -> Replayed {
-        Replayed { shared: Shared::new(Form::Live(node)), backlog: Numbered::new() }
+        let shared = Shared { node: Mutex::new(node), wants_fork: Mutex::new(None) };
+        Replayed { shared: Arc::new(shared), backlog: Numbered::new() }
     }
 
     /// The node without the backlog, unless it is frozen.
-    pub fn node(&mut self, member: &Member) -> Result<Option<&mut dyn Node>, WireError> {
-        let form = Arc::get_mut(&mut self.shared).map(|shared| shared.form.get_mut());
-        form.map(|form| form.unwrap_or_else(PoisonError::into_inner).node(member)).transpose()
-    }
-
-    /// Whether the node is neither frozen nor encoded.
-    pub fn is_at_hand(&self) -> bool {
-        Arc::strong_count(&self.shared) == 1 && matches!(*lock(&self.shared.form), Form::Live(_))
+    pub fn node(&mut self) -> Option<&mut dyn Node> {
+        Some(&mut **Arc::get_mut(&mut self.shared)?.node.get_mut().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Replays about `bytes` of the backlog, unless the node is frozen, and adds its durable events to `events`.
     /// Returns whether more can be replayed.
-    pub fn catch_up(
-        &mut self,
-        member: &Member,
-        mut bytes: usize,
-        events: &mut Numbered,
-    ) -> Result<bool, WireError> {
+    pub fn catch_up(&mut self, mut bytes: usize, events: &mut Numbered) -> Result<bool, WireError> {
         while let Some((last, records)) = self.backlog.front().filter(|_| bytes > 0).cloned() {
-            let Some(node) = self.node(member)? else { return Ok(false) };
+            let Some(node) = self.node() else { return Ok(false) };
             replay_records(&records, node)?;
             events.extend(take_events(node)?.map(|entries| (last, entries)));
             self.backlog.pop_front();
@@ -103,13 +70,13 @@ impl Replayed {
     }
 
     /// An independent node that has replayed the backlog. This does not wait for an encoding to end.
-    pub fn fork(&self, member: &Member) -> Result<Box<dyn Node>, WireError> {
+    pub fn fork(&self) -> Result<Box<dyn Node>, WireError> {
         let (waiter, forks) = channel();
         *lock(&self.shared.wants_fork) = Some(waiter);
         loop {
-            match self.shared.form.try_lock() {
-                Ok(mut form) => self.shared.serve_fork(form.node(member)?),
-                Err(TryLockError::Poisoned(form)) => self.shared.serve_fork(form.into_inner().node(member)?),
+            match self.shared.node.try_lock() {
+                Ok(node) => self.shared.serve_fork(&**node),
+                Err(TryLockError::Poisoned(node)) => self.shared.serve_fork(&**node.into_inner()),
                 Err(TryLockError::WouldBlock) => {}
             }
             if let Ok(mut fork) = forks.recv_timeout(Duration::from_millis(1)) {
@@ -120,11 +87,7 @@ impl Replayed {
 
     /// The snapshot of the node without the backlog.
     pub fn encode(&self, member: &Member) -> SnapshotChunks {
-        let form = lock(&self.shared.form);
-        let node = match &*form {
-            Form::Live(node) => &**node,
-            Form::Encoded(chunks) => return chunks.clone(),
-        };
+        let node = &**lock(&self.shared.node);
         let write = |put: &mut dyn FnMut(&[u8])| {
             node.snapshot(&mut |piece| {
                 self.shared.serve_fork(node);
@@ -139,12 +102,5 @@ impl Replayed {
                 pieces.into_iter().collect()
             },
         )
-    }
-
-    /// Keeps only the node's snapshot, and returns it. That frees the node, or lets its other holder go on.
-    pub fn release(&mut self, member: &Member) -> SnapshotChunks {
-        let chunks = self.encode(member);
-        self.shared = Shared::new(Form::Encoded(chunks.clone()));
-        chunks
     }
 }

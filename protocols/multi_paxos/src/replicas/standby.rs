@@ -93,6 +93,8 @@ pub struct State {
     upgrade: Arc<Upgrade>,
     /// Encodes the node for a lagging replica. The result keeps the node frozen, so that the backlog completes it.
     encoder: Option<JoinHandle<(Replayed, SnapshotChunks)>>,
+    /// In a copy: what stands for the node, once it has been encoded.
+    encoded: Option<SnapshotChunks>,
 }
 
 pub struct Standby {
@@ -101,8 +103,8 @@ pub struct Standby {
     state: Arc<Mutex<State>>,
     /// A copy serves only to write a snapshot, and executes no commands.
     is_copy: bool,
-    /// Present while the node's snapshot arrives.
-    loader: Option<Loader>,
+    /// Present while the node's snapshot arrives. The header takes effect once the node is complete.
+    loading: Option<(Header, Loader)>,
 }
 
 thread_local! {
@@ -185,21 +187,14 @@ impl Standby {
                 state.notes.extend(notes.iter().cloned());
                 while state.events.pop_front_if(|(record, _)| *record <= *delivered).is_some() {}
                 state.node.backlog.push_back((*last, records));
-                state.node.catch_up(&self.member, 2 * bytes.len() + 1, &mut state.events)?;
+                state.node.catch_up(2 * bytes.len() + 1, &mut state.events)?;
             }
         }
         Ok(())
     }
 
-    /// Begins to load a snapshot.
-    fn begin(&mut self, header: Header) -> Result<(), RebuildError> {
-        // The node that this one will replace is hardly needed any more, and both might not fit into memory.
-        if let Some(old) = self.member.state().filter(|old| !Arc::ptr_eq(old, &self.state)) {
-            let old = &mut *lock(&old);
-            old.encoder = None;
-            old.node.catch_up(&self.member, usize::MAX, &mut old.events)?;
-            old.node.release(&self.member);
-        }
+    /// Completes the state of a node that has been loaded.
+    fn complete(&self, header: Header) -> Result<(), RebuildError> {
         let (upgrade, state) = (self.upgrade(&header.catalog)?, &mut *lock(&self.state));
         for (record, entries) in &header.events {
             state.events.push_back((*record, upgrade.entries(entries)?.into_owned().into()));
@@ -212,7 +207,7 @@ impl Standby {
         }
         (state.epoch, state.primary, state.origin) = (header.epoch, header.primary, header.origin);
         (state.record, state.notes) = (header.record, header.notes.into_iter().collect());
-        self.loader = Some(Loader::new(Arc::new(upgrade)));
+        state.node.catch_up(usize::MAX, &mut state.events)?;
         Ok(())
     }
 }
@@ -220,10 +215,11 @@ impl Standby {
 impl Default for Standby {
     fn default() -> Standby {
         let member = MEMBER.with_borrow(Clone::clone).expect("only a replica's part creates a standby");
-        let (spare, primary, notes, events, upgrade, encoder) = Default::default();
+        let (spare, primary, notes, events, upgrade, encoder, encoded) = Default::default();
         let (node, epoch, origin, record) = (Replayed::new(member.empty_node()), 0, 0, 0);
-        let state = State { node, spare, epoch, primary, origin, record, notes, events, upgrade, encoder };
-        let standby = Standby { member, state: Arc::new(Mutex::new(state)), is_copy: false, loader: None };
+        let state =
+            State { node, spare, epoch, primary, origin, record, notes, events, upgrade, encoder, encoded };
+        let standby = Standby { member, state: Arc::new(Mutex::new(state)), is_copy: false, loading: None };
         standby.member.adopt(&standby.state, false);
         standby
     }
@@ -233,13 +229,14 @@ impl Clone for Standby {
     fn clone(&self) -> Standby {
         let state = lock(&self.state);
         let (primary, notes, events) = (state.primary.clone(), state.notes.clone(), state.events.clone());
-        let (node, upgrade) = (state.node.clone(), state.upgrade.clone());
-        let state = State { node, spare: None, primary, notes, events, upgrade, encoder: None, ..*state };
+        let (node, upgrade, encoded) = (state.node.clone(), state.upgrade.clone(), state.encoded.clone());
+        let state =
+            State { node, spare: None, primary, notes, events, upgrade, encoder: None, encoded, ..*state };
         Standby {
             member: self.member.clone(),
             state: Arc::new(Mutex::new(state)),
             is_copy: true,
-            loader: None,
+            loading: None,
         }
     }
 }
@@ -273,11 +270,15 @@ impl Machine for Standby {
         };
         header.encode(&mut head);
         let mut all = SnapshotChunks::from(head);
-        all.append(match state.encoder.take().and_then(|encoder| encoder.join().ok()) {
-            Some((_frozen, chunks)) => chunks,
-            None if self.is_copy => state.node.release(&self.member),
-            None => state.node.encode(&self.member),
-        });
+        let prepared = state.encoder.take().and_then(|encoder| encoder.join().ok()).map(|(_, chunks)| chunks);
+        let node = prepared.or(state.encoded.take()).unwrap_or_else(|| state.node.encode(&self.member));
+        if self.is_copy {
+            // The original may go on while the file is read.
+            let backlog = std::mem::take(&mut state.node.backlog);
+            (state.node, state.encoded) = (Replayed::new(self.member.empty_node()), Some(node.clone()));
+            state.node.backlog = backlog;
+        }
+        all.append(node);
         (all.length(), std::iter::from_fn(move || all.next_piece().unwrap_or_else(unreadable)))
     }
 
@@ -290,21 +291,18 @@ impl Machine for Standby {
         let mut input = Reader::new(bytes);
         if at == 0 {
             let Ok(header) = Header::decode(&mut input) else { return 0 };
-            self.begin(header).unwrap_or_else(unreadable);
+            let loader = Loader::new(Arc::new(self.upgrade(&header.catalog).unwrap_or_else(unreadable)));
+            self.loading = Some((header, loader));
         }
         let mut state = lock(&self.state);
-        let node = state.node.node(&self.member).unwrap_or_else(unreadable);
-        let Some((loader, node)) = self.loader.as_mut().zip(node) else { return 0 };
+        let Some(((_, loader), node)) = self.loading.as_mut().zip(state.node.node()) else { return 0 };
         bytes.len() - input.rest().len() + loader.load(input.rest(), node).unwrap_or_else(unreadable)
     }
 
     fn load_rest(mut self, at: usize, rest: &[u8]) -> Option<Standby> {
         (self.load_some(at, rest) == rest.len()).then_some(())?;
-        self.loader.take()?.finish().unwrap_or_else(unreadable);
-        {
-            let state = &mut *lock(&self.state);
-            state.node.catch_up(&self.member, usize::MAX, &mut state.events).unwrap_or_else(unreadable);
-        }
+        let (header, loader) = self.loading.take()?;
+        loader.finish().and_then(|()| self.complete(header)).unwrap_or_else(unreadable);
         self.member.adopt(&self.state, true);
         Some(self)
     }

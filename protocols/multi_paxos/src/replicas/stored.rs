@@ -99,8 +99,9 @@ impl Machine for Collector {
         }
     }
 
+    /// A collector is only read, so nothing keeps its snapshot.
     fn save(&self) -> Bytes {
-        unreachable!("a collector is only read")
+        Bytes::new()
     }
 
     fn load(image: &[u8]) -> Option<Collector> {

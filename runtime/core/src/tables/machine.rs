@@ -2,7 +2,7 @@
 
 use crate::code::{PUT, log, pass_on};
 use crate::data::{Bytes, Data};
-use crate::machine::{History, Image, Machine, NOT_IMPLEMENTED, PIECE};
+use crate::machine::{Held, History, Image, Machine, NOT_IMPLEMENTED, PIECE};
 use crate::node::partition_of;
 use crate::wire::put_varint;
 use std::collections::btree_map::Entry;
@@ -11,10 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 /// How many slots, from the next one on, are buffered in a deque.
 const WINDOW: u64 = 4096;
 
+/// While a snapshot of this many bytes arrives, the state machine that it will replace is [spilled](Held::spill).
+const LARGE: u64 = 4 << 20;
+
 /// A state machine with its next slot and its buffered commands.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Runner<M: Machine> {
-    machine: M,
+    machine: Held<M>,
     next: u64,
     /// Buffered commands from slot `next` on, for at most [`WINDOW`] slots. Nearly all commands arrive only slightly
     /// out of order.
@@ -23,6 +26,13 @@ pub struct Runner<M: Machine> {
     early: BTreeMap<u64, M::Command>,
     incoming: Option<Box<Incoming<M>>>,
     recorder: Option<Box<Recorder>>,
+}
+
+impl<M: Machine> Default for Runner<M> {
+    fn default() -> Runner<M> {
+        let (machine, next, window, early, incoming, recorder) = Default::default();
+        Runner { machine, next, window, early, incoming, recorder }
+    }
 }
 
 /// A shard's number, and the number of shards.
@@ -108,11 +118,11 @@ impl<M: Machine> Runner<M> {
     }
     /// The machine.
     pub fn machine(&self) -> &M {
-        &self.machine
+        self.machine.get()
     }
     /// Takes the machine.
     pub fn into_machine(self) -> M {
-        self.machine
+        self.machine.into_inner()
     }
     /// Starts to keep a history of the commands of this shard.
     pub fn record_history(&mut self, shard: Shard) {
@@ -126,7 +136,7 @@ impl<M: Machine> Runner<M> {
     /// Removes the keys of other shards. Returns false if the state machine does not implement that.
     pub fn retain(&mut self, shard: Shard) -> bool {
         let is_implemented = std::cell::Cell::new(true);
-        self.machine.retain(|key| {
+        self.machine.get_mut().retain(|key| {
             is_implemented.set(is_implemented.get() && !std::ptr::eq(key, &NOT_IMPLEMENTED[..]));
             is_in(&Some(Bytes::copy_from_slice(key)), shard)
         });
@@ -187,7 +197,7 @@ impl<M: Machine> Runner<M> {
                 self.advance();
             }
             let Some(Some(command)) = self.window.front() else { break };
-            let output = self.machine.apply(self.next, command);
+            let output = self.machine.get_mut().apply(self.next, command);
             if let Some(recorder) = &mut self.recorder {
                 recorder.record::<M>(command, &output);
             }
@@ -199,15 +209,15 @@ impl<M: Machine> Runner<M> {
     }
     /// Executes a read-only command. See [`Machine::ask`].
     pub fn ask(&self, command: &M::Command) -> Option<M::Output> {
-        self.machine.ask(command)
+        self.machine.get().ask(command)
     }
     /// A snapshot of the state before slot [`Runner::next`].
     pub fn save(&self) -> Bytes {
-        self.machine.save()
+        self.machine.get().save()
     }
     /// Like [`Runner::save`], but produces the bytes lazily.
     pub fn image(&self) -> Image {
-        Image::new(self.machine.pieces())
+        Image::new(self.machine.get().pieces())
     }
     /// Appends to `out` the entries of the snapshot, of a partly received one, and of the buffered commands, which
     /// have the tags `load`, `part` and `feed`. Passes full chunks on to `put`.
@@ -267,6 +277,9 @@ impl<M: Machine> Runner<M> {
                 taken => self.jump(next, incoming.machine.load_rest(taken, &incoming.rest)),
             };
         }
+        if at == 0 && length >= LARGE && self.next > 0 {
+            self.machine.spill();
+        }
         if incoming.rest.len() >= 2 * incoming.left {
             let taken = incoming.machine.load_some(incoming.taken, &incoming.rest);
             incoming.rest.drain(..taken);
@@ -281,7 +294,7 @@ impl<M: Machine> Runner<M> {
     }
     fn jump(&mut self, next: u64, machine: Option<M>) -> bool {
         let Some(machine) = machine else { return false };
-        self.machine = machine;
+        self.machine = Held::new(machine);
         let passed = (next - self.next).min(self.window.len() as u64);
         self.window.drain(..passed as usize);
         self.next = next;

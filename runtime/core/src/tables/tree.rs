@@ -20,8 +20,9 @@ impl<E> Default for Tree<E> {
 }
 
 impl<E> Index for Tree<E> {
-    /// An update costs several times that of a hash index, so an unread tree is dropped for longer.
-    const LARGE: usize = 1 << 17;
+    /// An update costs several times that of a hash index, so an unread tree is dropped for longer. The limit keeps a
+    /// build to tens of milliseconds, also if each comparison follows pointers.
+    const LARGE: usize = if std::mem::needs_drop::<E>() { 1 << 14 } else { 1 << 17 };
 }
 
 impl<E: Ord> Tree<E> {
