@@ -349,9 +349,9 @@ fn log(rng: &mut Rng) -> Outcome {
     let sizes = disk.sizes();
     match Log::open(disk.clone(), &identity, options) {
         Ok((recovered, log)) => {
-            let skip = recovered
-                .snapshot
-                .map_or(0, |n| u64::from_le_bytes(n.whole().try_into().expect("eight bytes")) as usize);
+            let skip = recovered.snapshot.map_or(0, |n| {
+                u64::from_le_bytes(n.whole().unwrap().try_into().expect("eight bytes")) as usize
+            });
             let found: Vec<&Vec<u8>> = recovered.records.iter().map(|(_, body)| body).collect();
             let expected: Vec<&Vec<u8>> = bodies.iter().skip(skip).take(found.len()).collect();
             assert_eq!(found, expected, "what is recovered was written, from the snapshot on");
