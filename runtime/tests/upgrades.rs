@@ -436,3 +436,39 @@ fn a_large_table_is_merged_from_segments_that_another_version_wrote() {
     let expected = rows.into_iter().map(|row| row.to_value());
     assert!(node.rows("orders").unwrap().into_iter().eq(expected));
 }
+
+mod dependent {
+    anabranch::protocol! {
+        protocol shop;
+        role store;
+        request put(key: u64, n: u64) -> () at store;
+        request get(key: u64) -> (n: u64) at store;
+        at store {
+            durable table keys(key: u64);
+            durable table numbers(key: u64 => n: u64);
+            view both(key: u64 => n: u64);
+            both(key, numbers[key].unwrap()) <= keys(key);
+            keys(key) <+ put(_, key, _);
+            numbers(key, max(n)) <+ put(_, key, n);
+            reply get(req, both[key].unwrap_or(0)) <~ get(req, key);
+            reply put(req) <~ put(req, ..);
+        }
+    }
+}
+
+#[test]
+fn no_view_is_evaluated_on_half_a_snapshot() {
+    let protocol = dependent::shop::protocol();
+    let deployment = Deployment::local(protocol, &[1]);
+    let mut node = protocol.node(Setup::first(deployment.layout(), deployment.find_node("store.0").unwrap()));
+    let upgrade = wal::Upgrade::new(&Catalog::of(protocol, 0).encode(), protocol, 0, &*node).unwrap();
+    let mut loader = wal::Loader::new(Arc::new(upgrade));
+    for (table, columns) in [("keys", &[1u64][..]), ("numbers", &[1, 7])] {
+        let (relation, mut entry) = (protocol.logged.iter().find(|it| it.name == table).unwrap(), Vec::new());
+        code::log(&mut entry, relation.tag.into(), code::PUT);
+        columns.iter().for_each(|column| column.encode(&mut entry));
+        assert_eq!(loader.load(&entry, &mut *node), Ok(entry.len()));
+    }
+    loader.finish(&mut *node).unwrap();
+    assert_eq!(node.rows("both"), Some(vec![(1u64, 7u64).to_value()]));
+}

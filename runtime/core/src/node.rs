@@ -354,6 +354,8 @@ pub trait Node: Send {
     fn restore(&mut self, snapshot: SnapshotChunks) -> Result<(), WireError> {
         self.replay(&mut Reader::new(&snapshot.whole()?))
     }
+    /// Says whether [`Node::replay`] gets only parts of a state. Rules must not be evaluated on those, except monotone ones.
+    fn set_restoring(&mut self, _on: bool) {}
     /// For [`SnapshotChunks::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is
     /// not such a part.
     fn load_part(&mut self, _tag: u64, _part: &Part) -> bool {

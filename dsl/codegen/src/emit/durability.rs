@@ -299,13 +299,17 @@ impl Cx<'_> {
             fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
             fn incoming_snapshot_bytes(&self) -> u64 { 0 #incoming }
             fn restore(&mut self, __snapshot: __core::wal::SnapshotChunks) -> ::core::result::Result<(), __core::wire::WireError> {
-                self.__restoring = true;
-                let __restored = __snapshot.replay(self, &[#(#images),*]);
-                self.__restoring = false;
-                __restored?;
-                self.__catch_up();
-                self.__free_changes();
+                self.set_restoring(true);
+                __snapshot.replay(self, &[#(#images),*])?;
+                self.set_restoring(false);
                 Ok(())
+            }
+            fn set_restoring(&mut self, __on: bool) {
+                self.__restoring = __on;
+                if !__on {
+                    self.__catch_up();
+                    self.__free_changes();
+                }
             }
             fn load_part(&mut self, __tag: u64, __part: &__core::tables::machine::Part) -> bool {
                 match __tag { #(#images => #loads,)* _ => false }

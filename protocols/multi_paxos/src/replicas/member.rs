@@ -257,8 +257,11 @@ impl Replica for Member {
         state.primary.as_ref().filter(|primary| Some(primary.token) == token)?;
         let mut node = take_spare(&mut state);
         let has_events = !self.setup.protocol.events.is_empty();
-        let later =
-            has_events.then(|| state.node.replay_into(&mut *self.empty_node()).unwrap_or_else(unreadable));
+        let later = has_events.then(|| {
+            let mut partial = self.empty_node();
+            partial.set_restoring(true);
+            state.node.replay_into(&mut *partial).unwrap_or_else(unreadable)
+        });
         for entries in state.events.iter().map(|(_, entries)| entries).chain(&later.flatten()) {
             node.replay(&mut Reader::new(entries)).expect("a node reads its own events");
         }

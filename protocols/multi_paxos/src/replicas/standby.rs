@@ -302,7 +302,8 @@ impl Machine for Standby {
     fn load_rest(mut self, at: usize, rest: &[u8]) -> Option<Standby> {
         (self.load_some(at, rest) == rest.len()).then_some(())?;
         let (header, loader) = self.loading.take()?;
-        loader.finish().and_then(|()| self.complete(header)).unwrap_or_else(unreadable);
+        loader.finish(lock(&self.state).node.node()?).unwrap_or_else(unreadable);
+        self.complete(header).unwrap_or_else(unreadable);
         self.member.adopt(&self.state, true);
         Some(self)
     }

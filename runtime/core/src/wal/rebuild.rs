@@ -241,6 +241,7 @@ impl Recovered {
                     let mut loader = Loader::new(upgrade.clone());
                     image.feed(|bytes| loader.load(bytes, node))?;
                     missed = loader.into_missed()?;
+                    node.set_restoring(false);
                 }
                 None => node.restore(image)?,
             }

@@ -136,6 +136,7 @@ impl Loader {
 
     /// Loads a prefix of `bytes` into `node`, and returns its length. The next call must start with the rest.
     pub fn load(&mut self, bytes: &[u8], node: &mut dyn Node) -> Result<usize, WireError> {
+        node.set_restoring(true);
         self.split(bytes, |piece| match piece {
             Piece::Entries(entries) => node.replay(&mut Reader::new(entries)),
             Piece::Image(ImageEntry { tag, next, length, at }, bytes) => node
@@ -145,8 +146,10 @@ impl Loader {
     }
 
     /// Fails if the snapshot is incomplete, or if rows were dropped without a `drop` statement.
-    pub fn finish(self) -> Result<(), RebuildError> {
-        self.into_missed()?.check()
+    pub fn finish(self, node: &mut dyn Node) -> Result<(), RebuildError> {
+        self.into_missed()?.check()?;
+        node.set_restoring(false);
+        Ok(())
     }
 
     pub(super) fn into_missed(self) -> Result<Missed, WireError> {

@@ -84,11 +84,7 @@ pub const ALL: &[Mutation] = &[
         "if ENABLED { __core :: code :: PUT } else { __core :: code :: DELETE } )",
     ),
     one("a change is not logged", "if self . __logging {", "if self . __logging && ! ENABLED {"),
-    one(
-        "a snapshot ends too early",
-        "__core :: code :: log ( __out , $ , __core :: code :: PUT ) ;",
-        "if ENABLED { return ; } $0",
-    ),
+    one("a snapshot ends too early", "^ self . __machine# . snapshot (", "if ENABLED { return ; } $0"),
     one("a restored row is lost", "^ self . __add# ( & __row ) ;", LEFT_OUT),
     one("a step is missing", "^ self . __step# ( __args , __out ) ? ;", LEFT_OUT),
     one(
