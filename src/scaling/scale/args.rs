@@ -34,7 +34,7 @@ pub struct Scale {
     /// Directory for the results; a plan in it is kept
     #[arg(long, value_name = "DIR", default_value = "scaled")]
     pub out: PathBuf,
-    /// Search again, although --out has a plan; data stored under the old plan cannot be used
+    /// Search again, although --out has a plan; data stored under the old plan needs a rescale
     #[arg(long)]
     pub replan: bool,
     /// The protocol to use, if the file has several

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 pub struct New {
     /// Directory to create; its last component is the crate's name
     pub name: PathBuf,
-    /// Depend on this checkout of Anabranch instead of the published crates
+    /// Depend on this checkout of Anabranch instead of the command's source
     #[arg(long, env = "ANABRANCH_PATH", value_name = "DIR")]
     pub path: Option<PathBuf>,
 }
