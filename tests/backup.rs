@@ -37,7 +37,7 @@ fn main() -> ExitCode {
         return anabranch_cli::run(&[ledger_scaled::protocol(), multi_paxos::protocol()]);
     }
     anabranch_multi_paxos::replicas::provide();
-    let tests: [(&str, fn()); 8] = [
+    let tests: [(&str, fn()); 9] = [
         ("transfers_are_conserved", || back_up_under_load(BANK, None)),
         ("transfers_are_conserved_on_workers", || back_up_under_load(&format!("workers = 2\n{BANK}"), None)),
         ("transfers_are_conserved_under_speculation", || {
@@ -48,6 +48,7 @@ fn main() -> ExitCode {
         }),
         ("nothing_is_overwritten_or_restored_from_damage", nothing_is_overwritten_or_restored_from_damage),
         ("multi_paxos_is_backed_up_without_a_minority", multi_paxos_is_backed_up_without_a_minority),
+        ("nodes_from_different_archives_refuse_each_other", nodes_from_different_archives_refuse_each_other),
         ("multi_paxos_is_founded_from_a_survivor", multi_paxos_is_founded_from_a_survivor),
         ("a_group_is_founded_from_a_survivor", a_group_is_founded_from_a_survivor),
     ];
@@ -297,6 +298,24 @@ fn multi_paxos_is_backed_up_without_a_minority() {
     let copy = site.restored("archive", PAXOS);
     let cluster = copy.start();
     assert_eq!(put(&cluster, 4), Some(2));
+    cluster.stop();
+}
+
+fn nodes_from_different_archives_refuse_each_other() {
+    let site = Site::new(multi_paxos::protocol(), PAXOS);
+    let cluster = site.start();
+    for value in [1, 2] {
+        put(&cluster, value);
+        site.run(&format!("backup d.toml {value}"), 0, "");
+    }
+    cluster.stop();
+    fs::remove_dir_all(site.path("data")).unwrap();
+    site.run("restore d.toml 1 replica.0", 0, "restored");
+    let others = "proposer.0 proposer.1 proposer.2 acceptor.0 acceptor.1 acceptor.2 replica.1 replica.2";
+    site.run(&format!("restore d.toml 2 {others}"), 0, "restored");
+    let cluster = site.start();
+    assert_eq!(put(&cluster, 3), Some(2));
+    site.run("status d.toml --wait 2s", 1, "restored from different archives");
     cluster.stop();
 }
 

@@ -131,6 +131,7 @@ impl Control {
         });
         let mut control = Control { socket, input: Vec::new(), tables: tables.collect() };
         let hello = Hello {
+            archive: 0,
             deployment: id,
             version: Version::new(protocol, Dialler::Tool),
             layout: hello::layout_hash(&layout),

@@ -120,7 +120,7 @@ impl Store {
         }
         follow_fencing_coordinator(&mut disk, fencing_coordinator)?;
         let mut notes = BTreeMap::new();
-        for name in [MET, FENCING_COORDINATOR, VERSION, NUMBERS, PROGRAM, ROUTING, DIVERGED] {
+        for name in [MET, FENCING_COORDINATOR, VERSION, NUMBERS, PROGRAM, ROUTING, DIVERGED, ARCHIVE] {
             notes.extend(read_note(&mut disk, name)?.map(|text| (name, text)));
         }
         let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| parse_met(file, &names));
@@ -207,6 +207,11 @@ impl Store {
             self.note(VERSION, version);
         }
         Ok(Sampler::new(protocol, position, partitions, &[samples]))
+    }
+
+    /// See [`archive_id`].
+    pub fn archive(&self) -> u64 {
+        archive_id(self.notes.get(ARCHIVE))
     }
 
     /// Whether a majority has contradicted the node's state machine.

@@ -453,7 +453,7 @@ fn prepare(
     }
     if let Some(store) = &mut opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
-        config.has_diverged = store.has_diverged();
+        (config.has_diverged, config.archive) = (store.has_diverged(), store.archive());
         config.stateless = Catalog::of(protocol.as_ref(), position.role).is_empty();
         event_file.into_iter().for_each(|file| store.sync_before_snapshots(file));
     }

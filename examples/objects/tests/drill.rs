@@ -200,6 +200,11 @@ fn upgrade(cluster: &mut Cluster, clients: &Clients) -> Result<()> {
             let (status, body) = gateway.post("version", &object)?;
             ensure!(status == 503, "a new request was sent before host {host} was upgraded: {status} {body}");
         }
+        if host == 2 {
+            // Primaries return to their preferred hosts after ten seconds. The old host could not hold their new column.
+            std::thread::sleep(Duration::from_secs(12));
+            cluster.run(V1, "status objects.toml --wait 20s")?;
+        }
         cluster.hosts[host].stop(SIGTERM)?;
         cluster.start(host, V2)?;
         cluster.ready()?;

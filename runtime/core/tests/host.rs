@@ -209,6 +209,7 @@ fn contradictory_stream_positions_force_a_restart() {
     cluster.start(0, 1, 100);
     let (mut near, far) = pipe();
     let hello = Hello {
+        archive: 0,
         deployment: 0,
         version: Version { fingerprint: cluster.protocol.fingerprint, ..Version::default() },
         layout: layout_hash(&cluster.layout),
@@ -494,6 +495,7 @@ fn tool(cluster: &mut TestCluster) -> cluster::Pipe {
 /// Connects to the first node, and sends a handshake.
 fn handshake(cluster: &mut TestCluster, from: Dialler) -> cluster::Pipe {
     let hello = Hello {
+        archive: 0,
         deployment: 0,
         version: Version::new(&*cluster.protocol, from),
         layout: layout_hash(&cluster.layout),

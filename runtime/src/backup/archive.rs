@@ -171,7 +171,8 @@ impl Reader {
                     created.transpose().map(|file| current = file)
                 }
                 (DATA, bytes) => current.iter_mut().try_for_each(|file| file.write_all(&bytes)),
-                (END, _) => return Ok(()),
+                (END, _) if self.file.read(&mut [0]).concerning(&self.archive)? == 0 => return Ok(()),
+                (END, _) => return Err(self.damaged("more data follows its end")),
                 _ => return Err(self.damaged("a frame has an unknown kind")),
             };
             written.concerning(format_args!("unpacking into {}", scratch.path.display()))?;

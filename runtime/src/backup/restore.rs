@@ -8,7 +8,7 @@ use super::state::{self, Contents};
 use super::{BoxResult, Concerning, Manifest, Result, Source, check_durable, refused};
 use crate::control::Control;
 use crate::data_dir::{
-    self, FOUNDERS, MET, Nodes, PROGRAM, Program, RESTORED, RESTORING, VERSION, met_until,
+    self, ARCHIVE, FOUNDERS, MET, Nodes, PROGRAM, Program, RESTORED, RESTORING, VERSION, met_until,
 };
 use crate::deploy::Deployment;
 use crate::deploy::names::Names;
@@ -275,6 +275,14 @@ impl Restore<'_> {
         notes.insert(PROGRAM.into(), Program::of(protocol, position.role).text());
 
         let founders = self.founders(node);
+        // What survivors found goes on with the other nodes of its shard, wherever those come from.
+        let is_other = |other: &NodeIndex| !archived.contains(other) && !deployment.is_spare(other.logical());
+        let mut others = deployment.nodes().into_iter().filter(is_other);
+        if !manifest.is_from_survivors
+            || others.all(|other| shard_of(other.logical(), shards) != shard_of(node, shards))
+        {
+            notes.insert(ARCHIVE.into(), manifest.id.clone());
+        }
         if founders.is_empty() {
             let events = state::take_events(&mut *state)?;
             let write: WriteSnapshot = Box::new(move |put| {
@@ -297,7 +305,8 @@ impl Restore<'_> {
         for target in targets {
             let parts = founders.iter().flat_map(|slot| PARTS.map(|role| node.replica(slot).part(role)));
             let peers = parts.filter(|&part| part != target.node).map(|part| deployment.node_name(part));
-            let notes = Notes::from([(MET.into(), met_until(peers, former))]);
+            let notes =
+                Notes::from([(MET.into(), met_until(peers, former)), (ARCHIVE.into(), manifest.id.clone())]);
             let contents = match target.node.part_role().expect("a part") {
                 PROPOSER => Contents::Empty { is_replaced },
                 role => Contents::State(&snapshots[usize::from(role)]),

@@ -30,6 +30,14 @@ pub(crate) const RESTORING: &str = "restoring";
 /// File in a data directory, from `restore` until the node starts: the id of the archive.
 pub(crate) const RESTORED: &str = "restored";
 
+/// File in a data directory, or note of a group: the id of the archive from which its state descends.
+pub(crate) const ARCHIVE: &str = "archive";
+
+/// The contents of [`ARCHIVE`] as a number for handshakes.
+pub(crate) fn archive_id(note: Option<&String>) -> u64 {
+    note.map_or(0, |id| anabranch_core::data::StableHasher::of_text(0, id))
+}
+
 /// File in a data directory: names the peer that knows an incarnation which the directory lacks.
 pub(crate) const SUPERSEDED: &str = "superseded";
 

@@ -264,9 +264,10 @@ impl Driver {
             "start them, `replace` those that have lost their disks, or move them with `place --running`";
         match status.voting.tolerance(status.live) {
             // A replica that was removed, or that has just caught up, has no full view of its group.
-            ..0 if status.primary.is_none() && !missing.is_empty() => {
-                Some(format!("{node} has no majority, and does not serve without one of {missing}: {help}"))
-            }
+            ..0 if status.primary.is_none() && !missing.is_empty() => Some(format!(
+                "{node} has no majority, and does not serve without one of {missing}: {help}; if a majority has \
+                     lost its disks, run `restore --from-replica`"
+            )),
             0 if status.is_primary => {
                 Some(format!("{node} is one failure from an outage, because it lacks {missing}: {help}"))
             }

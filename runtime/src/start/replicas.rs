@@ -1,7 +1,7 @@
 //! Starts the drivers of a replica: those of its three parts, and the one that may become the primary.
 
 use super::{Site, StartError, prepare, security, subscribe};
-use crate::data_dir::{self, MET, PROGRAM, Program, ROUTING, Sampler, Samples, StoreError, VERSION};
+use crate::data_dir::{self, ARCHIVE, MET, PROGRAM, Program, ROUTING, Sampler, Samples, StoreError, VERSION};
 use crate::driver::{Driver, Incarnation, Primary, Setting};
 use crate::observe::Observer;
 use crate::replicas::Local;
@@ -128,7 +128,8 @@ impl Site {
             samples = Samples::parse(notes.get(ROUTING).map(String::as_str));
             // `restore` has left this note.
             let met = notes.get(MET).and_then(|file| data_dir::parse_met(file, &self.names));
-            config.met = met.unwrap_or_default();
+            (config.met, config.archive) =
+                (met.unwrap_or_default(), data_dir::archive_id(notes.get(ARCHIVE)));
         });
         local.replica.note(PROGRAM, Program::of(protocol, position.role).text());
         local.replica.note(VERSION, data_dir::version(protocol));

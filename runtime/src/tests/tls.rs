@@ -138,6 +138,7 @@ fn handshake(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str
         }
     };
     let hello = Hello {
+        archive: 0,
         deployment: deployment.id(),
         version: Version::new(protocol, who),
         layout: hello::layout_hash(&deployment.layout()),

@@ -205,6 +205,14 @@ impl Shared {
         (is_readable && voting.contains(slot) && !self.removed.contains(slot)).then_some(report)
     }
 
+    /// Whether all live standbys can hold a member's rows. During an upgrade, the earlier version thus stays the primary.
+    fn suits_all(&self, slot: u8) -> bool {
+        let catalog = self.leader.heard(slot, LIVE).map(|report| report.catalog);
+        let mut live = (0..SLOTS).filter_map(|other| self.leader.heard(other, LIVE));
+        catalog == self.progress.primary.map(|(.., catalog)| catalog)
+            || live.all(|other| other.is_stopping || Some(other.catalog) == catalog)
+    }
+
     /// The member that is the primary if all are healthy.
     fn preferred(&self, member: &Member) -> Option<u8> {
         let members = Slots(self.leader.group.voting.0 & !self.removed.0);
@@ -217,7 +225,8 @@ impl Shared {
             ((0..SLOTS).filter(|&slot| slot != member.setup.slot), self.preferred(member));
         let rank = |slot: u8| {
             let (report, keeps_up) = (self.fit(slot)?, self.leader.fit_since[usize::from(slot)].is_some());
-            Some(((keeps_up && Some(slot) == preferred, report.epoch, report.record), slot))
+            let is_preferred = keeps_up && Some(slot) == preferred;
+            Some(((self.suits_all(slot), is_preferred, report.epoch, report.record), slot))
         };
         others.filter_map(rank).max().map(|(_, slot)| slot)
     }
@@ -318,6 +327,7 @@ impl Shared {
         // At a start, that saves a handover.
         let first = self.preferred(member).filter(|&first| {
             first != slot
+                && self.suits_all(first)
                 && !self.leader.has_seen_primary
                 && now < since + RETRY
                 && position(first) >= position(slot)
@@ -365,7 +375,7 @@ impl Shared {
             (_, Some(slot)) if group.partly_voting.len() > 3 => {
                 order(Order::Membership(Slots::from_iter([slot]), false))
             }
-            _ if let Some(to) = self.preferred(member).filter(is_stable) => {
+            _ if let Some(to) = self.preferred(member).filter(|to| is_stable(to) && self.suits_all(*to)) => {
                 self.hand_over(member, Some(to));
             }
             _ => {}

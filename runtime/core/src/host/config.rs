@@ -80,6 +80,8 @@ pub struct Config {
     pub partitions: u32,
     /// The hash of the `agreed` parameters, or 0 if there are none. Nodes that differ in it refuse each other.
     pub agreed_params: u64,
+    /// Identifies the archive that the node was restored from, or is 0. Nodes from different ones refuse each other.
+    pub archive: u64,
     /// Whether a majority has contradicted the node's state machine in an earlier incarnation.
     pub has_diverged: bool,
     /// Reads the time that a request claims, if requests do.
@@ -182,6 +184,7 @@ impl Config {
             shard: Shard::of(me, layout.nodes(), shards(protocol, layout)),
             partitions: layout.roles[usize::from(position.role)].partitions,
             agreed_params: 0,
+            archive: 0,
             has_diverged: false,
             request_time: protocol.request_time,
             deployment: 0,

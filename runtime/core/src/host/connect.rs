@@ -107,6 +107,7 @@ impl<O: Environment> Host<O> {
             version: self.version_for(None),
             layout: self.config.layout,
             durability: self.config.durability,
+            archive: self.config.archive,
             at: self.config.address.map_or(0, address_hash),
             slot: self.directory().handshake_entry(self.config.me),
             extent: self.extent(),
@@ -210,6 +211,9 @@ impl<O: Environment> Host<O> {
         }
         if params != 0 && config.agreed_params != 0 && params != config.agreed_params {
             return Err(Refusal::Params);
+        }
+        if hello.archive != 0 && config.archive != 0 && hello.archive != config.archive {
+            return Err(Refusal::Archive);
         }
         referral.map_or(Ok(()), Err)?;
         // Tools are always admitted, since they are how an operator finds out what is wrong.

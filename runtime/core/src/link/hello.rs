@@ -31,6 +31,8 @@ pub struct Hello {
     pub layout: u64,
     /// A node's [`Config::durability`](crate::host::Config::durability). 0 for clients and tools.
     pub durability: u64,
+    /// A node's [`Config::archive`](crate::host::Config::archive). 0 for clients and tools.
+    pub archive: u64,
     /// The [`address_hash`] of the address that a node believes it has. For a client, its clock in microseconds
     /// since 1970 if its request numbers are timestamps. Otherwise 0.
     pub at: u64,
@@ -136,6 +138,8 @@ pub enum Refusal {
     },
     /// The two nodes have different values for an `agreed` parameter.
     Params,
+    /// The two nodes were restored from different archives.
+    Archive,
     /// The node's state machine differs from that of another replica.
     Diverged,
     /// One side does not prove the deployment's secret.
@@ -192,6 +196,10 @@ impl fmt::Display for Refusal {
             Refusal::Params => f.write_str(
                 "the deployment files of the two nodes differ in an `agreed` parameter, such as `acceptors`: give all \
                  nodes the `[params]` with which the deployment was first started",
+            ),
+            Refusal::Archive => f.write_str(
+                "the two nodes were restored from different archives, so their states do not fit together: restore all \
+                 hosts from the same one",
             ),
             Refusal::Diverged => f.write_str("the node's state machine has diverged: see `anabranch status`"),
             Refusal::Secret => f.write_str(
@@ -291,8 +299,13 @@ impl Hello {
         self.version.encode(&mut bytes);
         // The rest is optional, so that a client's handshake stays readable for nodes that do not know these fields.
         let more = [self.durability, self.at, self.extent.epoch, self.extent.record];
-        if more != [0; 4] || !self.slot.is_empty() {
+        if more != [0; 4] || !self.slot.is_empty() || self.archive != 0 {
             bytes.extend(words(&more));
+            if self.archive != 0 {
+                // No text begins with a zero.
+                bytes.push(0);
+                bytes.extend(words(&[self.archive]));
+            }
             bytes.extend(self.slot.to_string().bytes());
         }
         bytes
@@ -310,11 +323,15 @@ impl Hello {
         let version = Version::decode(&mut rest)?;
         let from = Dialler::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
-        let ([durability, at, epoch, record], slot) = match rest.rest() {
-            [] => ([0; 4], Directory::default()),
+        let ([durability, at, epoch, record], [archive], slot) = match rest.rest() {
+            [] => ([0; 4], [0], Directory::default()),
             rest => {
-                let (words, slot) = rest.split_at_checked(4 * 8)?;
-                (unwords(words)?, Directory::decode(slot, u32::MAX)?)
+                let (words, rest) = rest.split_at_checked(4 * 8)?;
+                let (archive, slot) = match rest {
+                    [0, rest @ ..] => rest.split_at_checked(8)?,
+                    _ => (&[0; 8][..], rest),
+                };
+                (unwords(words)?, unwords(archive)?, Directory::decode(slot, u32::MAX)?)
             }
         };
         Some(Hello {
@@ -322,6 +339,7 @@ impl Hello {
             version,
             layout,
             durability,
+            archive,
             at,
             slot,
             extent: Extent { epoch, record },
@@ -392,6 +410,7 @@ impl Refusal {
             Refusal::Params => (21, 0, 0),
             Refusal::Diverged => (22, 0, 0),
             Refusal::Secret => (23, 0, 0),
+            Refusal::Archive => (25, 0, 0),
         };
         words(&[code, a, b])
     }
@@ -433,6 +452,7 @@ impl Refusal {
             Some([21, ..]) => Refusal::Params,
             Some([22, ..]) => Refusal::Diverged,
             Some([23, ..]) => Refusal::Secret,
+            Some([25, ..]) => Refusal::Archive,
             Some([11, kind, who]) => Dialler::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }

@@ -181,6 +181,7 @@ fn hellos(rng: &mut Rng) -> Outcome {
     };
     let extent = Extent { epoch: rng.number(), record: rng.number() };
     let hello = Hello {
+        archive: 0,
         deployment: rng.number(),
         version: Version {
             fingerprint: rng.number(),

@@ -27,6 +27,7 @@ impl<S: Sock> Client<S> {
             match conn.sock.connected() {
                 Ok(true) => {
                     let hello = Hello {
+                        archive: 0,
                         deployment: self.deployment,
                         version: self.version.clone(),
                         layout: self.layout_hash,
