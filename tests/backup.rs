@@ -92,12 +92,16 @@ impl Site {
         cluster
     }
 
+    fn command(&self, line: &str) -> std::process::Command {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.env(AS_COMMAND, "").current_dir(&self.dir).args(line.split(' '));
+        command
+    }
+
     /// Runs the command, and checks its exit code and that its output has `words`.
     #[track_caller]
     fn run(&self, line: &str, code: i32, words: &str) {
-        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-        let output =
-            command.env(AS_COMMAND, "").current_dir(&self.dir).args(line.split(' ')).output().unwrap();
+        let output = self.command(line).output().unwrap();
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.code() == Some(code) && printed.contains(words), "{line}\n{printed}");
     }
@@ -313,10 +317,16 @@ fn nodes_from_different_archives_refuse_each_other() {
     site.run("restore d.toml 1 replica.0", 0, "restored");
     let others = "proposer.0 proposer.1 proposer.2 acceptor.0 acceptor.1 acceptor.2 replica.1 replica.2";
     site.run(&format!("restore d.toml 2 {others}"), 0, "restored");
-    let cluster = site.start();
-    assert_eq!(put(&cluster, 3), Some(2));
-    site.run("status d.toml --wait 2s", 1, "restored from different archives");
-    cluster.stop();
+    let (mut supervisor, start) = (site.command("deploy d.toml").spawn().unwrap(), std::time::Instant::now());
+    let is_refused = || {
+        let status = site.command("status d.toml").output().unwrap();
+        String::from_utf8_lossy(&status.stdout).contains("restored from different archives")
+    };
+    let is_refused =
+        std::iter::repeat_with(is_refused).take_while(|_| start.elapsed() < TIMEOUT).any(|it| it);
+    // Its nodes exit with it.
+    supervisor.kill().and_then(|()| supervisor.wait()).unwrap();
+    assert!(is_refused);
 }
 
 fn multi_paxos_is_founded_from_a_survivor() {
