@@ -56,6 +56,8 @@ pub(crate) fn fresh_incarnation() -> u64 {
 /// A snapshot of so many rows or bytes is merged from the files. Smaller states are quicker to copy.
 const MANY_ROWS: usize = 100_000;
 const MANY_BYTES: u64 = 64 << 20;
+/// Rows count as short if the snapshot and the WAL together have fewer than this many bytes per row.
+const SHORT_ROW: u64 = 256;
 
 pub(crate) struct Store {
     wal: Wal,
@@ -396,16 +398,18 @@ impl Store {
     /// Replaces the records up to `record` with a snapshot of the node.
     ///
     /// Another thread writes it. Large tables are merged from the files, unless that has just failed, as it does if
-    /// they are damaged. Otherwise the node is forked, which shares long values.
+    /// they are damaged. Otherwise short rows are encoded immediately, which takes less time and memory than copying
+    /// them, and a node with long rows is forked, which shares their values.
     pub fn snapshot(&mut self, node: &dyn Node, record: u64) {
         if self.contested {
             // The replicated log is kept only from the start of the oldest file, so rewrite the small files.
             self.notes.iter().for_each(|(name, text)| self.wal.note(name, text.clone()));
         }
         let round = self.rounds - (self.wal.last() - record);
+        // A fork would also copy the tables that are not durable.
+        let rows = node.durable_rows().max(node.table_sizes().iter().map(|(_, rows)| rows).sum());
         let is_large = |compaction: &Arc<Compaction>| {
-            node.durable_rows() >= MANY_ROWS
-                || self.wal.last_snapshot_bytes() >= MANY_BYTES && !compaction.has_machines()
+            rows >= MANY_ROWS || self.wal.last_snapshot_bytes() >= MANY_BYTES && !compaction.has_machines()
         };
         let has_failed = self.wal.snapshot_error().is_some_and(|error| error.op == Compaction::OPERATION);
         if let Some(compaction) = self.compaction.clone().filter(|it| is_large(it) && !has_failed)
@@ -418,9 +422,16 @@ impl Store {
             };
             return self.wal.snapshot(record, round, Box::new(image));
         }
-        let fork = node.fork();
+        let mut pieces = Vec::new();
+        let fork = if self.wal.replayed_bytes() < SHORT_ROW * node.durable_rows() as u64 {
+            node.snapshot(&mut |piece| pieces.push(piece.to_vec()));
+            None
+        } else {
+            Some(node.fork())
+        };
         let image = move |put: &mut dyn FnMut(&[u8])| {
-            fork.snapshot(put);
+            pieces.iter().for_each(|piece| put(piece));
+            fork.iter().for_each(|fork| fork.snapshot(put));
             Ok(())
         };
         self.wal.snapshot(record, round, Box::new(image));

@@ -348,6 +348,12 @@ impl Wal {
             && self.since_snapshot.saturating_sub(incoming) > self.snapshot_bytes.max(self.last_image)
     }
 
+    /// The bytes that recovery would read: the last snapshot, and the WAL since. This bounds the next snapshot's
+    /// length.
+    pub(crate) fn replayed_bytes(&self) -> u64 {
+        self.last_image + self.since_snapshot
+    }
+
     /// The length of the last snapshot.
     pub(crate) fn last_snapshot_bytes(&self) -> u64 {
         self.last_image

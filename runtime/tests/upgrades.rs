@@ -446,8 +446,11 @@ mod dependent {
         at store {
             durable table keys(key: u64);
             durable table numbers(key: u64 => n: u64);
+            view lacking(key) <= keys(key), !numbers(key, _);
             view both(key: u64 => n: u64);
-            both(key, numbers[key].unwrap()) <= keys(key);
+            both(key, n) <= keys(key), numbers(key, n);
+            // This panics if `lacking` ever has a row.
+            both(key, numbers[key].unwrap()) <= lacking(key);
             keys(key) <+ put(_, key, _);
             numbers(key, max(n)) <+ put(_, key, n);
             reply get(req, both[key].unwrap_or(0)) <~ get(req, key);
@@ -457,7 +460,7 @@ mod dependent {
 }
 
 #[test]
-fn no_view_is_evaluated_on_half_a_snapshot() {
+fn a_negation_is_not_evaluated_on_half_a_snapshot() {
     let protocol = dependent::shop::protocol();
     let deployment = Deployment::local(protocol, &[1]);
     let mut node = protocol.node(Setup::first(deployment.layout(), deployment.find_node("store.0").unwrap()));

@@ -247,10 +247,7 @@ fn replace_files(from: &mut Box<dyn Disk>, to: &mut Box<dyn Disk>) -> Result<()>
         to.create(name)?;
         let (source, mut at) = (from.source(name)?, 0);
         while at < source.length() {
-            let block = source.read(at, BLOCK)?;
-            if block.is_empty() {
-                return Err(format!("`{name}` was truncated while it was being copied").into());
-            }
+            let block = source.read(at, BLOCK.min((source.length() - at) as usize))?;
             to.write(name, at, &block)?;
             at += block.len() as u64;
             to.sync(name)?;
