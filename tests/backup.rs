@@ -37,7 +37,7 @@ fn main() -> ExitCode {
         return anabranch_cli::run(&[ledger_scaled::protocol(), multi_paxos::protocol()]);
     }
     anabranch_multi_paxos::replicas::provide();
-    let tests: [(&str, fn()); 8] = [
+    let tests: [(&str, fn()); 9] = [
         ("transfers_are_conserved", || back_up_under_load(BANK, None)),
         ("transfers_are_conserved_on_workers", || back_up_under_load(&format!("workers = 2\n{BANK}"), None)),
         ("transfers_are_conserved_under_speculation", || {
@@ -48,6 +48,7 @@ fn main() -> ExitCode {
         }),
         ("nothing_is_overwritten_or_restored_from_damage", nothing_is_overwritten_or_restored_from_damage),
         ("multi_paxos_is_backed_up_without_a_minority", multi_paxos_is_backed_up_without_a_minority),
+        ("nodes_from_different_archives_refuse_each_other", nodes_from_different_archives_refuse_each_other),
         ("multi_paxos_is_founded_from_a_survivor", multi_paxos_is_founded_from_a_survivor),
         ("a_group_is_founded_from_a_survivor", a_group_is_founded_from_a_survivor),
     ];
@@ -91,12 +92,16 @@ impl Site {
         cluster
     }
 
+    fn command(&self, line: &str) -> std::process::Command {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.env(AS_COMMAND, "").current_dir(&self.dir).args(line.split(' '));
+        command
+    }
+
     /// Runs the command, and checks its exit code and that its output has `words`.
     #[track_caller]
     fn run(&self, line: &str, code: i32, words: &str) {
-        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-        let output =
-            command.env(AS_COMMAND, "").current_dir(&self.dir).args(line.split(' ')).output().unwrap();
+        let output = self.command(line).output().unwrap();
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.code() == Some(code) && printed.contains(words), "{line}\n{printed}");
     }
@@ -298,6 +303,30 @@ fn multi_paxos_is_backed_up_without_a_minority() {
     let cluster = copy.start();
     assert_eq!(put(&cluster, 4), Some(2));
     cluster.stop();
+}
+
+fn nodes_from_different_archives_refuse_each_other() {
+    let site = Site::new(multi_paxos::protocol(), PAXOS);
+    let cluster = site.start();
+    for value in [1, 2] {
+        put(&cluster, value);
+        site.run(&format!("backup d.toml {value}"), 0, "");
+    }
+    cluster.stop();
+    fs::remove_dir_all(site.path("data")).unwrap();
+    site.run("restore d.toml 1 replica.0", 0, "restored");
+    let others = "proposer.0 proposer.1 proposer.2 acceptor.0 acceptor.1 acceptor.2 replica.1 replica.2";
+    site.run(&format!("restore d.toml 2 {others}"), 0, "restored");
+    let (mut supervisor, start) = (site.command("deploy d.toml").spawn().unwrap(), std::time::Instant::now());
+    let is_refused = || {
+        let status = site.command("status d.toml").output().unwrap();
+        String::from_utf8_lossy(&status.stdout).contains("restored from different archives")
+    };
+    let is_refused =
+        std::iter::repeat_with(is_refused).take_while(|_| start.elapsed() < TIMEOUT).any(|it| it);
+    // Its nodes exit with it.
+    supervisor.kill().and_then(|()| supervisor.wait()).unwrap();
+    assert!(is_refused);
 }
 
 fn multi_paxos_is_founded_from_a_survivor() {
