@@ -114,7 +114,14 @@ fn lifecycle_rules_that_delete_commits_are_reported() {
         "-d",
         rules,
     ];
-    assert_eq!(server.curl("s3", "/bucket?lifecycle=", &put), "");
+    // On a busy machine, MinIO does not always report new rules at once.
+    for _ in 0..20 {
+        assert_eq!(server.curl("s3", "/bucket?lifecycle=", &put), "");
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        if !warnings("bucket/logs").is_empty() {
+            break;
+        }
+    }
     assert_warnings(&warnings("bucket/logs"), &["lifecycle rule \"a\""]);
     assert_warnings(&warnings("bucket"), &[]);
     assert_warnings(&warnings("missing"), &["cannot read the lifecycle rules"]);
