@@ -53,7 +53,7 @@ pub(crate) fn fresh_incarnation() -> u64 {
     SystemTime::now().duration_since(begin).unwrap_or_default().as_secs() / 60
 }
 
-/// A snapshot of so many rows or bytes is merged from the files. Smaller states are quicker to copy.
+/// The rows or bytes from which a snapshot is merged from the files. Smaller states are quicker to copy.
 const MANY_ROWS: usize = 100_000;
 const MANY_BYTES: u64 = 64 << 20;
 /// Rows count as short if the snapshot and the WAL together have fewer than this many bytes per row.

@@ -199,7 +199,7 @@ fn undecided(times: u64, answers: bool, timeout_ms: u64) -> (Result<Value, CallE
 #[test]
 fn an_only_instance_that_redirects_to_itself_is_asked_again() {
     assert_eq!(undecided(6, true, 10_000), (Ok(Value::tuple([text("x")])), 1));
-    // If the timeout passes while the request is under way, its outcome is rightly unknown.
+    // If the timeout passes while the request is in flight, its outcome is rightly unknown.
     let mut runs =
         (0..20).map(|_| undecided(u64::MAX, true, 100)).inspect(|(_, taken)| assert_eq!(*taken, 0));
     assert!(runs.any(|(outcome, _)| matches!(outcome, Err(CallError::NotSent(_)))), "nobody has done it");

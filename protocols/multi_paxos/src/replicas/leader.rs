@@ -205,7 +205,7 @@ impl Shared {
         (is_readable && voting.contains(slot) && !self.removed.contains(slot)).then_some(report)
     }
 
-    /// Whether all live standbys can hold a member's rows. During an upgrade, the earlier version thus stays the primary.
+    /// Whether all live standbys can hold a member's rows. An upgrade thus moves the primary last.
     fn suits_all(&self, slot: u8) -> bool {
         let catalog = self.leader.heard(slot, LIVE).map(|report| report.catalog);
         let mut live = (0..SLOTS).filter_map(|other| self.leader.heard(other, LIVE));

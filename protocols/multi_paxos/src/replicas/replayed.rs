@@ -26,7 +26,7 @@ pub struct Replayed {
 
 struct Shared {
     node: Mutex<Box<dyn Node>>,
-    /// A node is not `Sync`, so whoever holds it makes the fork that another thread needs.
+    /// A node is not `Sync`, so the thread that holds it makes the fork that another thread needs.
     wants_fork: Mutex<Option<Sender<Box<dyn Node>>>>,
 }
 

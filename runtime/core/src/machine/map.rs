@@ -17,7 +17,7 @@ const MERGED: usize = 8;
 /// incremental snapshots. A state machine forwards `pieces`, `load_some`, `load_rest` and `retain` to it, and
 /// implements `save` with [`whole`](super::whole).
 ///
-/// While a clone or a snapshot of a large map exists, only the rows written since then take further memory. A snapshot
+/// While a clone or a snapshot of a large map exists, only the rows written meanwhile take further memory. A snapshot
 /// is the encoding of a `BTreeMap<Bytes, Bytes>`, so equal maps have equal snapshots.
 #[derive(Clone, Debug)]
 pub struct SnapshotMap(Repr);

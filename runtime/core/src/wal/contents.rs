@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// The memory for counting a key, in bytes.
 const COUNT_BYTES: usize = 32;
-/// So many keys are always counted at once. Beyond that, the counts take at most a quarter of the files' size.
+/// The number of keys that one pass may always count. Beyond it, the counts take at most a quarter of the files' size.
 const FEW_KEYS: usize = if cfg!(test) { 8 } else { 1 << 20 };
 
 /// The durable state of a node.
