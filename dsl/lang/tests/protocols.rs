@@ -16,8 +16,8 @@ fn protocols(directory: &Path) -> Vec<Protocol> {
             all.extend(protocols(&path));
         } else if path.extension().is_some_and(|e| e == "rs") {
             let text = std::fs::read_to_string(&path).unwrap();
-            // Like `anabranch check`, ignore warnings about the rewriter's output, which has its modules expanded.
-            let is_generated = text.contains("scaled. Written by `anabranch rewrite`");
+            // The rewriter has expanded the module `turns` in this file, which causes a warning that `check` omits.
+            let is_generated = path.ends_with("objects_scaled.rs");
             for found in parse_file(&text) {
                 let messages: Vec<_> = found.outcome.diagnostics.iter().map(ToString::to_string).collect();
                 let is_clean = messages.is_empty() || is_generated && found.outcome.protocol.is_some();
