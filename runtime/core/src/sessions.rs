@@ -35,6 +35,10 @@ pub const LONG_BYTES: u64 = 64 << 20;
 /// Sessions expire. Clients derive request numbers from the time, so the greatest number seen is a clock on which all
 /// replicas agree. A session is forgotten when its last request is [`REMEMBERED_FOR`] behind that clock. A request of
 /// that age from an unknown session may be a duplicate, so it is not executed and gets no response.
+///
+/// A client's later requests acknowledge the responses that it has received, every 256 KiB, and replicas then drop
+/// them. After long responses, a client may therefore have only 2048 requests open. A client that exits leaves the
+/// responses of its last two round trips or four milliseconds, and about 512 KiB more.
 #[derive(Clone, Debug)]
 pub struct Sessions<M: Machine> {
     machine: M,

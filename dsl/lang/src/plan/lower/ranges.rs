@@ -1,4 +1,8 @@
 //! Decides which probes read a range of an ordered index, and by which columns that index sorts.
+//!
+//! Only tables and views that some rule reads by range have such an index. It holds the compared columns and the key,
+//! and each write updates it. Up to 131,072 rows, or 16,384 if it holds strings or lists, it is dropped while no rule
+//! reads it, and the next read builds it again. Rows in the range that other conditions reject are still read.
 
 use super::super::pipeline::*;
 use super::super::types::*;
