@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-const PAGES: [&str; 3] = ["tutorial", "cookbook", "client"];
+/// Paths from `docs/`, without the extension.
+const PAGES: [&str; 4] = ["tutorial", "cookbook", "client", "../examples/recipes"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -19,16 +20,17 @@ fn main() {
         let path = format!("../{page}.md");
         println!("cargo::rerun-if-changed={path}");
         let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
-        writeln!(out, "pub mod {page} {{").expect("memory");
+        let module = page.rsplit_once('/').map_or(page, |(_, name)| name);
+        writeln!(out, "pub mod {module} {{").expect("memory");
         for block in blocks(&text).into_iter().filter(|block| block.kind == "rust") {
             let (line, code) = (block.line, &text[block.text]);
             match protocol(code) {
                 Some(name) => {
                     writeln!(out, "pub mod at_{line} {{ ::anabranch::protocol! {{\n{code}}} }}")
                         .expect("memory");
-                    writeln!(list, "({page:?}, {line}, {page}::at_{line}::{name}::protocol as fn() -> _),")
+                    writeln!(list, "({page:?}, {line}, {module}::at_{line}::{name}::protocol as fn() -> _),")
                         .expect("memory");
-                    last.insert(name.to_string(), format!("{page}::at_{line}::{name}"));
+                    last.insert(name.to_string(), format!("{module}::at_{line}::{name}"));
                 }
                 None => {
                     writeln!(out, "pub mod at_{line} {{\n{code}}}\npub use at_{line}::*;").expect("memory")

@@ -45,7 +45,7 @@ fn run_transcripts(page: &str, text: &str) -> (String, Vec<String>, usize) {
 #[test]
 fn programs_do_what_the_pages_say() {
     let mut problems = Vec::new();
-    for page in ["tutorial", "cookbook"] {
+    for page in ["tutorial", "cookbook", "../examples/recipes"] {
         let path = format!("{}/../{page}.md", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).expect("the page is there");
         let (new, wrong, tried) = run_transcripts(page, &text);

@@ -45,12 +45,13 @@ fn every_program_gives_its_expected_diagnostics() {
     let mut problems = Vec::new();
     for (name, least) in [
         ("README.md", 1),
-        ("docs/language.md", 17),
-        ("docs/modules.md", 2),
+        ("docs/language.md", 6),
+        ("docs/modules.md", 1),
         ("docs/diagnostics.md", 1),
         ("docs/internals/compiler.md", 3),
         ("docs/tutorial.md", 3),
-        ("docs/cookbook.md", 20),
+        ("docs/cookbook.md", 5),
+        ("examples/recipes.md", 15),
     ] {
         let mut programs = blocks(&page(name).1);
         programs.retain(|(_, _, text)| is_program(text));
