@@ -196,7 +196,12 @@ impl Client {
     }
 
     /// Sets how long calls wait for a response before they fail with [`CallError::Unknown`]. The default is ten
-    /// seconds.
+    /// seconds. For a `resend` request, it is capped at five minutes.
+    ///
+    /// - If a node stalls, only calls to that node wait. Those already sent return `Unknown`. Once the node counts as
+    ///   silent, new calls wait unsent, and return [`CallError::NotSent`] on timeout.
+    /// - Once 4096 requests have overtaken an open `resend` request, further calls wait for it, and return `NotSent` on
+    ///   timeout. A call that gets its turn has its full timeout again. Each shard has its own window.
     pub fn with_timeout(mut self, timeout: Duration) -> Client {
         self.timeout = timeout;
         self
