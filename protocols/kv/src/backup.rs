@@ -1,4 +1,15 @@
 //! Online backup and restore. A backup holds a point-in-time snapshot of each shard. A restore uses ordinary commands.
+//!
+//! - `BACKUPSTART name` makes all replicas retain a snapshot of the keys, which takes memory only for later changes.
+//! - `BACKUPREAD name cursor` returns the next cursor and a megabyte of data. The first and last cursors are 0.
+//! - `BACKUPKEEP name ms` sets the snapshot's remaining lifetime. The default and the maximum are one minute.
+//!
+//! Snapshots are not written to disk, so a backup can fail if all replicas restart, or if four later backups start. It
+//! needs all shards, and no key may reach 1 GiB. An incomplete file ends in `.part`.
+//!
+//! A restore verifies the checksum, rejects keys longer than 64 KiB, and writes each key atomically. It assembles
+//! hashes, sets and long strings under temporary names, so `FLUSHALL` must not run meanwhile. After an interruption,
+//! `KEYS {*}restoring:*` finds each shard's leftovers, most of which expire after a day.
 
 use crate::commands::Op;
 use crate::kv::{COPY_MS, NO_COPY, Row, Saved, rows};

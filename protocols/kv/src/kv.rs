@@ -6,6 +6,28 @@
 //! Replicas never read a clock. Each batch carries a time that a majority of nodes has reached: the proxy learns it
 //! from the nodes, and they refuse a later one. The store's time is the greatest seen so far.
 //! A key expires when the store's time reaches its deadline, so an idle store frees memory only at the next command.
+//!
+//! If a majority's clocks are set back, expiry is delayed, and if they are set ahead, keys expire early. A TTL starts
+//! when the proxy receives the command.
+//!
+//! # Differences from Redis 7.0
+//! - `SET` also takes `IFEQ`, and `DELIFEQ` exists, as in Valkey. `APPEND` copies the whole value.
+//! - The `SCAN` commands return each key that exists throughout the scan exactly once. Cursors never expire, and are
+//!   valid at every node.
+//! - `SRANDMEMBER` takes no negative count.
+//! - `WATCH` may count a write that changes nothing, or fails with `-WRONGTYPE`, as a change. A key that is absent at
+//!   both `WATCH` and `EXEC` counts as unchanged. A transaction does nothing if a key could not be watched.
+//! - `INCRBYFLOAT` and `HINCRBYFLOAT` add exact decimals, truncated to 17 places, up to 1.7 × 10²¹. `inf` is rejected,
+//!   and more than 38 digits may be.
+//! - A pattern has at most 1024 bytes. `**` matches the empty key, and ranges compare unsigned bytes.
+//! - A command with several errors may report another one. These inputs are rejected: a repeated `EX`, wrong options
+//!   for an absent key, hexadecimal floats, cursors above 32 bits or with leading zeros, and escapes or quotes inside a
+//!   word of an inline command.
+//! - `EVAL` runs only the increment scripts of django-redis. Any other script with `INCRBY` closes the connection.
+//! - A refused `SELECT` aborts its transaction, and data commands get `-ERR` until `SELECT 0` or `RESET`.
+//! - `CLIENT` has `ID`, `GETNAME`, `SETNAME`, `SETINFO`, `NO-EVICT` and `NO-TOUCH`. `COMMAND` has `COUNT`, `INFO` and
+//!   `LIST`, without `FILTERBY`. `CONFIG GET` knows `save` and `appendonly`. `INFO` has no counters.
+//! - `HELLO`, `AUTH`, `SHARD`, `CLIENT SETNAME` and unknown subcommands are not allowed in a transaction.
 
 use crate::commands::{self, Op};
 use crate::decimal;

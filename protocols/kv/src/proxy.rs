@@ -6,6 +6,23 @@
 //! - Each lane is a client of the deployment with one request in flight at a time. Replicas keep a session's outcomes
 //!   as long as its requests overlap, and outcomes can be large.
 //! - Read-only units have separate lanes to the replicas, which respond without using a log slot.
+//!
+//! # Shards
+//! `SHARD` returns their number. `TIME` and keyless transactions go to the selected shard, by default 0. Commands that
+//! apply to a whole shard are not allowed in transactions. With [`Order::Shard`], no command is reordered across a
+//! transaction, `WATCH` or a connection command. If one shard's outcome is unknown, the connection closes after the
+//! replies that precede that shard's first command, and later commands in other shards may have been executed.
+//!
+//! # Limits on clients
+//! - Idle and unauthenticated connections count towards the limit, which `ulimit -n` may lower.
+//! - An incomplete request may have 8 MiB and 2²⁰ words, an inline command 64 KiB, and a request before authentication
+//!   16 KiB. `HINCRBY` and `HINCRBYFLOAT` take 64 KiB less. A transaction's 8 MiB include its watched keys.
+//! - A client with 64 MiB of unread replies gets backpressure. Beyond 1 GiB in flight, connections above their share
+//!   are closed.
+//! - A reply to `MGET` or `HMGET` has at most 64 MiB, but one to `KEYS *` can be as large as the data. Once a batch's
+//!   replies exceed 64 MiB, reads, `GETEX`, `SPOP` and a `SET … GET` that changes nothing get `-TRYAGAIN`. In a
+//!   transaction they are executed, and their replies become `-ERR`.
+//! - Short writes overtake queued writes above 256 KiB.
 
 mod memory;
 

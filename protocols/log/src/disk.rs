@@ -6,6 +6,20 @@
 //!
 //! A file's changes are needed as long as the file exists, so the log is trimmed up to the creation of the oldest
 //! existing file. Snapshots replace files, which keeps the log's size in proportion to the directory's.
+//!
+//! # Operation
+//! - A program without `anabranch-cli` calls [`provide`] first in `main`.
+//! - A node's log is `disks/DEPLOYMENT/NODE`.
+//! - The last start wins, even if it is then refused for what it finds in the log, such as another `cut_off`. Neither
+//!   incarnation runs then, so start the node again.
+//! - `member move` records the new address in the log `disks/DEPLOYMENT/NODE.address`, so it must reach the log
+//!   service. A start at the old address is then refused before it fences the node. If that start began during the
+//!   move, both processes may exit.
+//! - Without a majority of stores, a node hangs even when told to stop, and a second Ctrl-C or SIGTERM kills it. A
+//!   start or a `member move` times out after 10 to 40 seconds. With `cut_off`, a longer wait stops all writing nodes
+//!   except the fencing coordinator.
+//! - A node does not start if its log is empty or lacks the last entry that the local copy has seen, unless the log was
+//!   trimmed beyond that entry. Nor does it start if its directory has state of its own.
 
 use crate::client::{LogError, Logs, Writer, batch_bytes};
 use anabranch::core::data::StableHasher;

@@ -3,6 +3,9 @@
 //! Each completed batch of the topic adds one entry to the group's log: the next offset to consume, then the consumer's
 //! results. The entry is atomic, so results are written exactly once. A group has one consumer at a time, and joining
 //! fences the previous one. To share work, use several topics.
+//!
+//! Trim a group's log at most to the offset that [`Consumer::done`] returned. Otherwise the group loses its position,
+//! and needs [`Consumer::join_at`].
 
 use crate::client::{Batch, Last, LogError, Logs, Tail, Writer};
 use anabranch::Bytes;

@@ -1,4 +1,33 @@
 //! Runs the shims and the collector, either as threads that share one storage connection, or as separate processes.
+//!
+//! # One service for each storage
+//! A single-process service exits within three seconds if a second one starts, or if its storage is emptied or
+//! exported. With `file:`, the second does not start. A process and a deployment only warn, and delete each other's
+//! versions: stop one and restart the other.
+//!
+//! The collector must run when a storage is first used, and after an export, because it writes the identifier
+//! `anabranch/name`. A shim that finds none, or another than most nodes, takes no transactions. Copies of a storage
+//! share its identifier, so if nodes disagree, compare their `ANABRANCH_STORAGE` before you restart any. If the storage
+//! was swapped under a running shim, the affected keys return 502 until they are written again or all nodes are
+//! restarted.
+//!
+//! # Failures
+//! - Do not restart a node while its clock is behind its last start.
+//! - An empty member slot stops garbage collection, as a node that is down does.
+//! - A shim that cannot read the storage stops beginning transactions after some seconds. When Redis is full, commits
+//!   wait for garbage collection.
+//! - A commit in flight during a Redis crash is rewritten from its shim's memory. If the shim no longer has it, its
+//!   keys return 502 until they are written again.
+//! - A shim that hears neither the collector nor some other shim polls the storage every two seconds. The commits of a
+//!   shim that restarts immediately may become visible only when the collector is back.
+//! - A shim that was paused or partitioned during an export commits nothing more. Its commit in flight does not count,
+//!   provided that it reaches the storage within a day.
+//!
+//! # Memory
+//! Each key ever written takes about 2 KB on every node, 8 KB if it has 900 bytes, and 22 KB if transactions write a
+//! hundred such keys. The cache may take twice its size with values above 100 KiB. Large writes take five times their
+//! size while committing, and three times per reader. A program that embeds the service should allocate with mimalloc,
+//! as the command does.
 
 use crate::client::{self, Client};
 use crate::storage::{self, Answer, Change, Retrying, Storage};

@@ -4,10 +4,46 @@
 //! |---|---|---|
 //! | `memory:` | this process's memory | for tests only: nothing survives the process |
 //! | `file:PATH` | an embedded store in one file | the disk honours fsync |
-//! | `redis://[:PASSWORD@]HOST[:PORT][/DB]` | Redis 6 or later | `appendonly yes`, `appendfsync always`, and no eviction |
+//! | `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]` | Redis 6 or later | `appendonly yes`, `appendfsync always`, and no eviction |
 //! | `rediss://…` | Redis over TLS (feature `tls`) | as for `redis://` |
 //! | `postgres://…` | PostgreSQL (feature `postgres`) | `fsync` and `synchronous_commit` are on |
 //! | `s3://BUCKET[/PREFIX]` | an S3-compatible store (feature `s3`) | strongly consistent reads and listings, as in S3 |
+//!
+//! The file is a redb database, whose table `all` maps `&str` to `&[u8]`. In PostgreSQL, the first start creates
+//! `anabranch (name text collate "C" primary key, value bytea not null)`, and rows may be inserted while nodes run. In
+//! Redis, reading a key that is no string gets status 400. If a transaction overwrites such a key, rename or delete the
+//! original before an export. Exported keys lose their TTL.
+//!
+//! The durability checks need `INFO` and `CONFIG GET` in Redis, and `s3:GetLifecycleConfiguration` in S3.
+//! `ANABRANCH_ALLOW_LOSSY_STORAGE=1` overrides them. If lossy storage has lost commits, restart all nodes.
+//!
+//! # TLS
+//! Parameters are appended to the URL, and files are PEM. The server's certificate must name the host in a subject
+//! alternative name, and must not itself be an authority. X.509 version 1 certificates work only without verification.
+//! `rediss://` verifies the authority and the host name by default. `postgres://` defaults to `sslmode=prefer`, which
+//! verifies nothing, and falls back to plain text with a warning.
+//!
+//! | Purpose | `rediss://` | `postgres://` |
+//! |---|---|---|
+//! | Verify the authority and the host name | | `sslmode=verify-full` |
+//! | Verify only the authority | `ssl_check_hostname=false` | `sslmode=verify-ca`, with `sslrootcert` |
+//! | Encrypt without verifying | `ssl_cert_reqs=none` | `sslmode=require`, without `sslrootcert` |
+//! | Trust these authorities | `ssl_ca_certs=FILE` | `sslrootcert=FILE` |
+//! | Present a client certificate | `ssl_certfile=FILE&ssl_keyfile=FILE` | `sslcert=FILE&sslkey=FILE` |
+//!
+//! # S3
+//! Each setting comes from the first of its sources:
+//! - Region: `AWS_REGION`, the profile's `region`.
+//! - Endpoint: `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, the profile's `services` section, its `endpoint_url`.
+//! - Authorities: the file `AWS_CA_BUNDLE`, the system's, built-in ones.
+//! - Credentials: `AWS_ACCESS_KEY_ID` with `AWS_SECRET_ACCESS_KEY` and any `AWS_SESSION_TOKEN`; the profile
+//!   `AWS_PROFILE` (keys, an assumed role, SSO or `credential_process`); the role of the pod, container or EC2
+//!   instance. Temporary credentials of profiles and roles are renewed. An unknown or failing profile is an error. With
+//!   keys in the environment, no profile is read.
+//!
+//! An object has its key's name. If the store cannot keep that name, it is `anabranch-` plus the key's SHA-256 in
+//! hexadecimal, and an export logs the key. A request fails after stalling for ten seconds. SSO and assumed roles are
+//! not tested.
 
 mod embedded;
 mod memory;

@@ -325,6 +325,13 @@ impl Ctx {
     /// The timeout interrupts a wait (`sleep`, `signal`, `join`, `call`) or a running or failing external step, and the
     /// remaining steps are skipped. It does not interrupt table steps or `uninterrupted` blocks.
     ///
+    /// Of nested timeouts, the earliest fires. After the deadline, `spawn` and `call` start nothing, and a wait whose
+    /// result is ready still returns it. If only steps that are not interrupted remain, the block returns `Ok`. A
+    /// timeout ends a panicking step at its next retry, but not a panic between steps.
+    ///
+    /// To stop a child on timeout, `spawn` it before the block and `cancel` it afterwards, under another timeout. The
+    /// child stays cancelled if that expires.
+    ///
     /// ```
     /// # use anabranch_workflows::Ctx;
     /// # use std::time::Duration;
@@ -493,6 +500,8 @@ impl Ctx {
 
     /// Waits until a client sends the signal ([`Workflows::signal`](crate::Workflows::signal)). A run receives one
     /// value per signal: the first to arrive, even if it arrived before this step.
+    ///
+    /// After a value of the wrong type, only [force](crate::Workflows::end) ends the run.
     pub async fn signal<T: Data>(&mut self, signal: Signal<T>) -> T {
         let step = format!("signal {}", signal.name);
         let (at, given) = self.wait(&step, signal.name.into(), Duration::ZERO).await;
@@ -546,6 +555,8 @@ impl Ctx {
 
     /// Waits until one of the children has ended or one of the signals has arrived, and returns its index. If several
     /// are ready, the lowest index wins. The other children keep running. Use `join` or `signal` to get the value.
+    ///
+    /// An empty list fails the run.
     ///
     /// ```
     /// # use anabranch_workflows::{Ctx, Workflow};

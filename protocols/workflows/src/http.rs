@@ -1,8 +1,19 @@
 //! The HTTP API of workflows, for programs in any language, and a web page for operators.
 //!
-//! `docs/workflows-operations.md` lists the requests and what each status means.
+//! `docs/workflows-operations.md` lists the requests and the main statuses.
 //!
 //! Without a token ([`serve_with`]), it serves only on loopback, where every client has full access. Pages of other sites are refused.
+//!
+//! Path segments are percent-encoded. Values are JSON as at the gateway, except that `Bytes` are written as for
+//! `anabranch call`. A map is an array of pairs, sorted by key, and `Some(())` is `{"Some": null}`.
+//!
+//! - `GET /runs` lists failing runs first, names `silent` nodes, and takes a filter such as `?state=waits`.
+//! - A run that is `done` has a `result`, or a final `error` with any `detail` that its function attached.
+//! - `DELETE` responds with a `warning` if a failing effect or compensation keeps the run from ending.
+//! - A repeated signal with the same `ID` and value adds nothing. A compensating run accepts signals.
+//! - Status 413 also means that a signal, with its name and the run's key, exceeds `frame_bytes` less 128.
+//! - Status 500 means that the stored result has another type.
+//! - Status 503 also means that the function is unknown, and an app does not list its functions.
 
 use crate::error::TooLarge;
 use crate::failure::{Failure, final_error};

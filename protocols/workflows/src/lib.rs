@@ -34,6 +34,32 @@
 //! its [`Ctx`] is a *step*: the node executes the step, records its result, and resumes the function. An interrupted
 //! function is *replayed*: it runs from the start, and completed steps return their recorded results. It must therefore
 //! be deterministic between steps. The [rules](mod@rules) are written for one node, and sharded by the rewriter.
+//!
+//! # Parameters
+//! A deployment sets these under `[params]`, as in `keep = "48h"`. An embedded node always uses the defaults.
+//! - `keep` (24 h) and `keep_steps` (1 h): how long a run's result and key, and its steps, are kept after its end or
+//!   the node's last restart. No other guarantee depends on timing.
+//! - `first_pause` (1 s) and `longest_pause` (5 min): the bounds of the doubling backoff, which counts from the step's
+//!   start. A node restart retries at once.
+//! - `patience` (90 s): how long a forced end waits for a row's node, and a blocked step before it checks that the
+//!   lock's holder exists. The locks of a run that was lost with its disk are released then.
+//!
+//! # Changed functions
+//! Replay compares each step's name, kind, and row or child with the record. It does not compare values, operations on
+//! rows that a transaction has already locked, or the step at which a run was cancelled. Recorded writes and child
+//! arguments remain in effect. [`Workflows::last_error`] and `anabranch workflows show` name a mismatch.
+//!
+//! Stored values carry a fingerprint of their type's names and field order, and a mismatch pauses the run. So does
+//! another key type, unless the run's node holds no rows of that table: the table then looks empty.
+//!
+//! A failing external step has no record. Its ID derives from the run, the step's name, and the number of preceding
+//! `run` steps with that name. If the run is being cancelled or is under a timeout, insert no step before it, not even
+//! `within`: the run would be interrupted there, and never learn the outcome.
+//!
+//! # Publishing rows
+//! To publish rows atomically to other programs, write them to the read-atomic store inside [`Ctx::run`], as
+//! `tests/shared.rs` does. Begin with `store.once(Id(id.0))`, which returns `None` to a retry after the commit. Also
+//! write a key `done/{id}`, so that late retries still find the commit.
 
 mod ctx;
 mod error;

@@ -82,6 +82,12 @@ impl Workflows {
     /// Runs functions in this process, with all state in the data directory `data_dir`. Unfinished runs there are
     /// resumed.
     ///
+    /// The embedded node has no replicas. It records its loopback port in `workflows.toml`, for tools and workers of
+    /// the same user, and rewrites that file at each start. `anabranch rescale` takes the data directory in place of a
+    /// deployment file.
+    ///
+    /// On a full disk, runs stall until there is space. Warnings need a `tracing` subscriber.
+    ///
     /// # Errors
     /// If the directory cannot be used, or another process is using it.
     pub async fn open(
@@ -144,6 +150,10 @@ impl Workflows {
     /// Makes this process a worker until `stop` completes. It then finishes the steps that it has begun, and returns.
     ///
     /// Any number of workers may join and leave. They get the runs whose function is not in the nodes' own program.
+    ///
+    /// A run goes to the least loaded worker that has its function, and stays there. While no worker has it, the run
+    /// counts as failing. Each step costs an fsync, and its result must fit in `frame_bytes`. If a function blocks the
+    /// worker's thread, its steps fail after 90 seconds and move to other workers, including the one that blocks.
     ///
     /// # Errors
     /// If no node can be reached at the start. Later, the worker waits for nodes to return.
@@ -301,12 +311,27 @@ impl Workflows {
     /// Cancels a run and its children. At its next interruptible step, the function ends or handles the cancellation
     /// ([`Ctx::unless_cancelled`](crate::Ctx::unless_cancelled)). A run is cancelled only once. Returns false if the
     /// run does not exist or has finished.
+    ///
+    /// - A waiting run is cancelled at once, but a wait for a row completes first. An open transaction writes nothing.
+    /// - In `run`, the effect must have a result first. A failed effect is retried, because it may have happened.
+    /// - In `call` or `join`, the child is cancelled and awaited. If it returns a result anyway, the parent gets that
+    ///   result, and is cancelled at its next step that does not await a child.
+    /// - If only `read`, `now` or `random` remain, the run completes, and its children continue. Put a timeout around a
+    ///   `read` that may fail forever.
+    /// - A cancellation during the last step of a block is delivered at the next step.
+    /// - Children that are not joined may still run while their parent compensates. `uninterrupted` defers their
+    ///   cancellation too.
+    /// - A parent that awaits a separately cancelled child is cancelled at that step, even inside `uninterrupted`.
     pub async fn cancel(&self, key: &str) -> bool {
         until_response(|| self.client.cancel(key.into(), false)).await
     }
 
     /// Ends a run by force, without compensation. Use it for a function that fails forever. An open transaction
     /// releases its locks and writes nothing. Returns false if the run does not exist or has finished.
+    ///
+    /// Its children are cancelled, and committed transactions stay complete. It waits up to 90 seconds for an executing
+    /// step. A step on a row whose node is down may still take effect when the node returns, and the key is not
+    /// reusable until then.
     pub async fn end(&self, key: &str) -> bool {
         until_response(|| self.client.cancel(key.into(), true)).await
     }

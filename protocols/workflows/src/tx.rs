@@ -11,6 +11,9 @@ use std::future::pending;
 /// Its writes become visible atomically at [`commit`](Tx::commit). If it is dropped without a commit, for example by
 /// `?`, it writes nothing. Its reads see a consistent state. In a lock conflict, the younger transaction restarts, and
 /// its function sees no error.
+///
+/// The oldest run never restarts. The locks of a dropped transaction are released by the run's next step, so a function
+/// that panics before that step keeps them.
 pub struct Tx<'c> {
     ctx: &'c mut Ctx,
     /// Set once the transaction has requested its first lock.

@@ -41,6 +41,9 @@ class App:
 
     Requests must carry the `token`, the token in `token_file` or ANABRANCH_FUNCTION_TOKEN, or else the one that
     a service of the same user has created on this machine. An `insecure` app needs no token.
+
+    The local token is in $XDG_STATE_HOME/anabranch/function-token. Requests with an `Origin` header are
+    always refused. Under ASGI, on asyncio or trio, each function has 64 threads.
     """
 
     def __init__(
@@ -80,6 +83,9 @@ class App:
         """Registers a function as `APP.FUNCTION`, or as `APP` if it has the app's own name.
 
         The service repeats a request, and so its external step, after `step_timeout` without a response.
+
+        `step_timeout` is at most seven days. Hosts have limits too: usually 60 s behind nginx or a load
+        balancer, and 29 s behind API Gateway.
         """
         seconds = float(seconds_of(step_timeout))
         if not 0 < seconds <= LONGEST_STEP.total_seconds():
@@ -108,7 +114,10 @@ class App:
         await _platforms.asgi(self._handler, scope, receive, send)
 
     def lambda_handler(self) -> Callable[[Mapping[str, Any], object], dict[str, Any]]:
-        """A handler for AWS Lambda, behind a function URL or API Gateway."""
+        """A handler for AWS Lambda, behind a function URL or API Gateway.
+
+        The service does not sign requests, so a function URL needs the auth type `NONE`.
+        """
         return lambda event, _context: _platforms.aws_lambda(self._handler, event)
 
     def cloud_function(self) -> Callable[[Any], tuple[str, int, dict[str, str]]]:

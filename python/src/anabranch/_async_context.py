@@ -28,6 +28,11 @@ class AsyncContext(BaseContext):
     """The context of an `async def` function. `Context` describes the methods.
 
     Only the function's own task may use it, for one step at a time.
+
+    Steps in `asyncio.gather` are refused. Open blocks with `async with`, write rows with `put` and
+    `delete`, and use `timeout` instead of `asyncio.timeout`. An exception group of only the package's
+    exceptions acts as they do; to catch one, use `except*`. The function runs on the server's asyncio loop,
+    or else on one that the package starts.
     """
 
     def __init__(self, replay: Replay, host: Host) -> None:

@@ -48,7 +48,11 @@ class BaseContext:
         return RunLogger(self._replay)
 
     def patched(self, name: str) -> bool:
-        """Marks a change of the code. False only in runs that had passed this place before the change."""
+        """Marks a change of the code. False only in runs that had passed this place before the change.
+
+        Remove the condition once those runs have ended. A run's very first step counts as passed only once it
+        has succeeded, so put steps before it rather than replace it: it then keeps its idempotency key.
+        """
         self._replay.require("`patched`")
         return self._replay.mark(text_of(name, "a marker's name"))
 
@@ -75,6 +79,10 @@ class Context(BaseContext):
     """The steps of a workflow function. Each is recorded, and gives the same result on replay.
 
     Only the thread that runs the function may use it. `type` declares the type of a value, as an annotation.
+
+    Each execution gets a copy of the request's context variables. A function that swallows its suspension
+    fails, and costs a thread if it loops. A run that fails between steps and is cancelled ends without
+    compensation.
     """
 
     _blocks = 0
@@ -103,6 +111,8 @@ class Context(BaseContext):
 
         `action` receives an idempotency key. It is retried after any exception except `FinalError`: for
         ever, or as `retry` says. `type` defaults to the action's return annotation.
+
+        The function cannot catch an exception that is retried. `action` may be async.
         """
         effect = self._effect(name, action, type, retry)
         if effect.key is not None:

@@ -15,7 +15,15 @@ V = TypeVar("V")
 
 
 class Table(Generic[V]):
-    """Rows of JSON values by key. Each access is atomic. None stands for an absent row."""
+    """Rows of JSON values by key. Each access is atomic. None stands for an absent row.
+
+    Keys are strings or integers. A row that is changed but not stored fails the commit, or else the function
+    unless it is returned.
+
+    A row may outlive its class. `replace` compares values, not their JSON. If a function reads a row and
+    writes it with the same type, the keys that the class lacks are kept; delete the row first to erase them.
+    A list whose items have such keys can only be appended to.
+    """
 
     # Without this, Python would iterate by reading the keys 0, 1, 2 and so on.
     __iter__ = None

@@ -2,6 +2,12 @@
 //!
 //! The RESP proxy decides before it proposes a command, so replicas with different limits cannot diverge. It compares
 //! the store's own estimate of its data, because the resident memory need not shrink when keys are deleted.
+//!
+//! The estimate counts all keys and values, 150 bytes for each key, field, member and expiry time, and 300 for each
+//! hash or set. It is read every 20 ms while clients write, so writes can overshoot the limit. While a shard is full,
+//! the proxy sends `TIME` through the log every second, so that keys expire.
+//!
+//! The default limit is at least an eighth of a replica's memory limit. A local store divides that among its replicas.
 
 use super::Queue;
 use crate::commands::Op;

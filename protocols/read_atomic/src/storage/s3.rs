@@ -2,6 +2,9 @@
 //!
 //! Credentials, region and endpoint come from the environment or an AWS profile. There are no batches: objects are read and
 //! written concurrently.
+//!
+//! `object_store` does not fit: its paths drop a leading or trailing `/`, and refuse `//` and control characters, all
+//! of which are valid in keys.
 
 mod credentials;
 mod names;

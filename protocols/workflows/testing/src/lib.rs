@@ -20,6 +20,15 @@
 //!
 //! Simulations::new([VISIT.is(visit)], |_, n| Ask::run(VISIT, &format!("visit-{n}"), "home".into()), check).pass(100);
 //! ```
+//!
+//! Each simulation starts from empty tables, and fails if a run never finishes. Keep waits to seconds, because
+//! heartbeats are simulated meanwhile. [`Simulations::crash_at_every_step`] has one client, so begin runs that await
+//! signals with [`Ask::start`].
+//!
+//! To check external effects, capture a mock and inspect it after [`Simulations::pass`], as `tests/books.rs` does. All
+//! simulations share the mock, so it should depend only on the request. IDs differ between simulations.
+//!
+//! `anabranch verify workflows` lacks your functions, so it reports unfinished runs.
 
 mod serial;
 

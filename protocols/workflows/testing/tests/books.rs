@@ -1,9 +1,8 @@
-//! Checks the external effects of functions after all simulations. `docs/workflows.md` contains this test.
+//! Checks the external effects of functions after all simulations.
 
 #[path = "books/sold.rs"]
 mod sold;
 
-// From here
 use anabranch_workflows::{Ctx, Workflow};
 use anabranch_workflows_testing::{Ask, Simulations};
 use std::collections::BTreeMap;
@@ -38,7 +37,6 @@ fn kept(refunds: bool) -> i64 {
 fn refused_orders_are_refunded() {
     assert_eq!(kept(true), 0);
 }
-// to here the page has it.
 
 #[test]
 fn a_forgotten_refund_is_found() {
@@ -47,11 +45,9 @@ fn a_forgotten_refund_is_found() {
 
 #[test]
 fn the_page_has_this_test() {
-    for file in [include_str!("books.rs"), include_str!("books/sold.rs")] {
-        let (_, rest) = file.split_once("// From here\n").expect("its beginning");
-        let (test, _) = rest.split_once("// to here").expect("its end");
-        assert!(include_str!("../../../../docs/workflows.md").contains(test), "put it there:\n{test}");
-    }
+    let (_, rest) = include_str!("books/sold.rs").split_once("// From here\n").expect("its beginning");
+    let (test, _) = rest.split_once("// to here").expect("its end");
+    assert!(include_str!("../../../../docs/workflows.md").contains(test), "put it there:\n{test}");
 }
 
 /// A node may crash before it has recorded a start or a signal. The client then retries its request.

@@ -1,4 +1,4 @@
-//! The first test in `docs/workflows.md`, and a check that it can fail.
+//! The test in `docs/workflows.md`, and a check that it can fail.
 
 // From here
 use anabranch_workflows::{Ctx, Table, Workflow};
