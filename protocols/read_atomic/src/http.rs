@@ -3,8 +3,9 @@
 //!
 //! - A key has no zero byte, and no path segment `.` or `..`.
 //! - Status 409 follows if a key was just created, or if the transaction outlasted the parameter `retention` (5 s).
-//! - `GET /ID` says `open` during a commit, and `unrecorded` after a read-only transaction, whose second commit gets
-//!   410. It returns 502 while the storage accepts no writes, and knows no commits from before an export.
+//! - `GET /ID` says `open` during a commit. It returns 502 while the storage accepts no writes, and knows no commits
+//!   from before an export.
+//! - A read-only transaction is `unrecorded` after its commit, and a second commit gets 410.
 //! - During a storage outage, a commit gets 504 within 30 s, but is retried for an hour (`give_up`).
 //! - No PostgreSQL timeout covers a commit that waits for a synchronous standby. A node cancels the statements that it
 //!   abandons, and the commit then shows without the standby's confirmation. If the node dies first, the commit can

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `memory:` | this process's memory | for tests only: nothing survives the process |
 //! | `file:PATH` | an embedded store in one file | the disk honours fsync |
-//! | `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]` | Redis 6 or later | `appendonly yes`, `appendfsync always`, and no eviction |
+//! | `redis://[:PASSWORD@]HOST[:PORT][/DB]` | Redis 6 or later | `appendonly yes`, `appendfsync always`, and no eviction |
 //! | `rediss://…` | Redis over TLS (feature `tls`) | as for `redis://` |
 //! | `postgres://…` | PostgreSQL (feature `postgres`) | `fsync` and `synchronous_commit` are on |
 //! | `s3://BUCKET[/PREFIX]` | an S3-compatible store (feature `s3`) | strongly consistent reads and listings, as in S3 |
@@ -13,6 +13,8 @@
 //! `anabranch (name text collate "C" primary key, value bytea not null)`, and rows may be inserted while nodes run. In
 //! Redis, reading a key that is no string gets status 400. If a transaction overwrites such a key, rename or delete the
 //! original before an export. Exported keys lose their TTL.
+//!
+//! A Redis URL may also name a user before the password.
 //!
 //! The durability checks need `INFO` and `CONFIG GET` in Redis, and `s3:GetLifecycleConfiguration` in S3.
 //! `ANABRANCH_ALLOW_LOSSY_STORAGE=1` overrides them. If lossy storage has lost commits, restart all nodes.
