@@ -8,7 +8,7 @@
 //! | item | requires |
 //! |---|---|
 //! | `sends` | the rules send one message, or one kind of response to one request; no expression that may panic moves ahead of its guard |
-//! | `generates_value` | no value is generated or aggregated per receiver of a broadcast, since it would be computed once for all; a block's event merges no matches that its rules count or generate values for, and ids keep their routing |
+//! | `draws` | no value is generated or aggregated per receiver of a broadcast, since it would be computed once for all; a block's event merges no matches that its rules count or generate values for, and ids keep their routing |
 //! | `types` | the type of each variable that becomes a column follows from its rule |
 //! | `alike` | rules that feed one event end in the same broadcast, if any; none of their responses must come first, since a later cut could not see that order |
 //!

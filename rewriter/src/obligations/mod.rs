@@ -27,7 +27,7 @@
 //! | `gone` | a rule that reads `gone` runs on the node that receives the request, in that node's own ticks |
 //! | `clock` | `now_ms()` is read on one node, in its own ticks, and then no timer acts in ticks whose logical time differs from their real time; otherwise time could run backwards |
 //! | `pure` | a rule that runs late takes no values from its tick, since facts of two ticks may meet in one |
-//! | `generates_value` | a shared value is generated once: the rules of an `on` block stay together, and so do rules that choose by the same tick's seed |
+//! | `draws` | a shared value is generated once: the rules of an `on` block stay together, and so do rules that choose by the same tick's seed |
 //! | `block` | an `on` block that an arithmetic error cancels stays whole, since each part would see only its own errors |
 //! | `arithmetic` | where a value from outside can stop the node, all effects of the input stay in the tick that takes it |
 //! | `answers` | the first response to a request could also be the first in the original ([`answers`]) |
