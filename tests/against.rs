@@ -1,6 +1,6 @@
 //! Compares each scaled protocol of the library with its original.
 //!
-//! Larger scopes are run manually; `docs/internals/rewrites.md` has their figures.
+//! Larger scopes take minutes, and are run manually; `protocols/multi_paxos/README.md` shows one.
 
 use std::process::Command;
 

@@ -1,4 +1,23 @@
 //! Compares a rewritten protocol with its original, from source.
+//!
+//! The comparison has these limits:
+//! - If the original stops on an error in some runs, the header says so. Such runs are compared up to that point, and
+//!   responses that the parts still give in that tick may count as a difference.
+//! - A function that cannot be interpreted, even for some arguments only, stands for an arbitrary function of its
+//!   arguments. If it returns a `bool`, both values are tried.
+//! - Types and functions are read from the protocol's file, and from the neighbouring files that it imports from.
+//!   Variants of other types are taken to be in alphabetical order. All ordering and equality are taken to be derived.
+//! - The deployment's parameters are used if they are durations, numbers, strings, `bool`s, or lists of the last three.
+//!   Others keep their defaults.
+//! - `unique()` returns one id on each side. So a program may differ from itself if its responses reveal the order of
+//!   two ids, or what a tick that generates an id has chosen among many values.
+//! - If a program answers one request twice with different values, the comparison can miss that another comes first.
+//! - It chooses its own numbers of instances, mostly one or two. It follows `require` as far as that is arithmetic on
+//!   `len()`, `majority()` and the defaults of parameters, and gives no verdict above 16 instances.
+//! - If one request triggers dozens of messages, only random runs are compared. That may take minutes and some
+//!   gigabytes, whatever the budget.
+//! - A run is abandoned at 500 messages in flight or 500 rows at a node. If no response to that request was compared,
+//!   the verdict is incomplete.
 
 use super::Original;
 use crate::args::Effort;
