@@ -5,6 +5,18 @@
 //!
 //! [`rescale`] changes a stopped deployment on this machine. `anabranch rescale` also handles running deployments on
 //! several hosts: a [`Rescaling`] sends the same steps to an [`Agent`] on each of them.
+//!
+//! # Special cases
+//! - A durable copy of a table or view in another part is filled from the original. The shares of a total are combined.
+//! - A state machine stays whole, except in shards. Event files are named after the new nodes.
+//! - `logged` messages, and keys that `carry` has moved, must drain within ten seconds, or the rescale is refused.
+//! - Two faults show only after the stop, and the old nodes then start again: an outdated data directory, and a
+//!   speculating node that did not stop gracefully.
+//! - A node on log storage needs its local copy, which any start creates.
+//! - After a crash, the journals that the old directories need move to `before-rescaling` with them. An earlier
+//!   `before-rescaling` is renamed to `before-rescaling.1`.
+//!
+//! As root, `cargo test --release --test rescale -- --rows N` measures how long the nodes stop.
 
 mod agent;
 mod coordinate;

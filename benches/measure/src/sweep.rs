@@ -2,6 +2,11 @@
 //!
 //! The deployments take turns within each round, so that a disturbance of the machine affects them alike. The first
 //! round finds the numbers of clients. Later rounds repeat them, and the last ones repeat only those that decide a gain.
+//!
+//! The factor of slowing starts at twice the number of nodes, or of workers in use, per core, and is at least 4. It is
+//! raised if the machine or the load generator is more than half busy. Up to 256 clients, all deployments have the same
+//! factor. Above that, each has the lowest that fits it, because long sleeps would cost the original its caches and so
+//! inflate the gain.
 
 use crate::gain::{AsRun, Gain, Load, RoleTime, Spread};
 use crate::process::cpu_ns;

@@ -18,6 +18,17 @@
 //! name = "submit"
 //! args.command = { variant = "Put", fields = [{ zipf = 100000 }, { payload = 100 }] }
 //! ```
+//!
+//! `durability` is `"off"`, `"speculative"` or `"group-commit"`. The deployment that `scale` writes takes it only in
+//! place of `"off"`.
+//!
+//! The `[[setup]]` tables run in order. The n-th request of one takes the n-th value of each `uniform` or `zipf`. Then
+//! the keys are loaded: the requests of the measurement are sent once, so that tables do not grow later. That stops
+//! after a second, or after 30 seconds if a distribution has more than 10,000 values. A measurement cycles through at
+//! most about a million different requests.
+//!
+//! `variant` may also be `Some`. Fields that `fields` omits get the default distributions, and a list gets one item for
+//! each distribution.
 
 use crate::workload::{Argument, Distribution, MixEntry, Numbers, Setup};
 use crate::{Shape, Workload, WorkloadError};

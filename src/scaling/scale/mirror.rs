@@ -1,6 +1,9 @@
 //! A mirror of the user's workspace: copies of some files, and links to all others.
 //!
 //! Build scripts, `include_str!` and macros find their files at the same relative paths as in the original.
+//!
+//! A path outside the workspace is linked too, if the sources or the build script name it as `"../NAME"`. The
+//! deployment's data and keys are left out.
 
 use crate::exit::Result;
 use crate::generated::has_written;

@@ -3,6 +3,8 @@
 //! The simulator finds the instances that the original protocol cannot do without. A node's failure disables its
 //! instance: for all keys if the node shares fate or is not partitioned, and otherwise for the keys of its partition.
 //! A node with replicas fails only with a majority of them.
+//!
+//! The simulation sends no `[[setup]]` requests, so the estimate is incomplete if all requests need them.
 
 use super::{Experiment, JobError};
 use anabranch::core::node::{Layout, NodeIndex, NodePosition, Protocol};
