@@ -1,4 +1,7 @@
 //! Reading protocols from files: `protocol!` blocks of Rust files, or the bare text of one protocol.
+//!
+//! Source, plan, deployment, counterexample and transcript files may have a byte order mark, CRLF line ends and tabs.
+//! Updates keep the mark and the line ends.
 
 pub use crate::deployment::read;
 use crate::exit::{Exit, Result, describe, usage};

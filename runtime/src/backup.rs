@@ -1,4 +1,8 @@
 //! Backups of a running deployment, and founding a deployment from one. `docs/internals/backups.md` has the design.
+//!
+//! - An archive gets its name once it is complete. A killed command leaves a file that ends in `.part`.
+//! - Nodes that were down are named in the archive. After a restore, they recover as after `replace`.
+//! - Restored nodes reject the nodes of the former deployment, and nodes that were restored from another archive.
 
 mod archive;
 mod restore;

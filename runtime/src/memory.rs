@@ -1,6 +1,15 @@
 //! The memory limits of this process, and the use of each. Only Linux reports them.
 //!
 //! A thread reads them, because the kernel may take milliseconds to sum the statistics of a cgroup.
+//!
+//! Each limit has its own measure of use:
+//! - The process's cgroup and its visible ancestors, version 1 or 2: all processes of that cgroup, without the page
+//!   cache.
+//! - The machine's memory: all but the available memory.
+//! - `RLIMIT_DATA`: the anonymous memory that the process has written.
+//! - `RLIMIT_AS`: the same, plus its mappings that are not writable data.
+//!
+//! A node that holds less than 2% of a cgroup's or the machine's limit does not warn of it.
 
 use crate::metrics::{MemoryStats, size};
 use std::path::{Path, PathBuf};

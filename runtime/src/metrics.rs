@@ -1,6 +1,30 @@
 //! A node's statistics, the health problems that they indicate, and their export to Prometheus.
 //!
 //! Tools also read statistics from nodes of other versions. Fields that such a node lacks keep their defaults.
+//!
+//! # Prometheus metrics
+//! The manual's page on monitoring lists the main gauges. Each number in [`Counters`] is exported as
+//! `anabranch_NAME_total`, and resets at each start. There are also:
+//! - `process_cpu_seconds_total`, `process_resident_memory_bytes` and `anabranch_uptime_seconds`;
+//! - `anabranch_queued_peak`, the largest queue for one peer, in bytes;
+//! - `anabranch_peer_pressed` and `anabranch_peer_awaited`, which are 1 if the peer signals backpressure, or if outputs
+//!   await its WAL.
+//!
+//! `anabranch_table_rows` omits views and state machines. With replicas, only the primary reports it.
+//!
+//! # Responses and latencies
+//! The label `outcome` is `reply`, `refusal` or `redirect`. These metrics also reset when a replica becomes the primary
+//! or steps down. A latency is the time from taking a request until releasing its response. Nothing is sampled. Buckets
+//! range from 100 µs to 10 s. The difference between `anabranch_responses_total` and the histogram's `_count` is the
+//! number of unknown latencies.
+//! - A response is counted at the node that sends it. If another node took the request, the latency is unknown, unless
+//!   the responding node took the client's requests just before and after it.
+//! - If several nodes respond, or a retry gets another response, each response counts, from the first attempt at that
+//!   node.
+//! - If the rules respond after the client has timed out and sent further requests, the latency may be unknown.
+//! - A request without a response, or whose response is rolled back, counts only in `requests_in`.
+//! - If a client's open requests span over 1,000 rounds of the event loop, similar latencies are merged, and may be
+//!   about 20% too high.
 
 mod responses;
 

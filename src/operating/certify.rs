@@ -4,6 +4,8 @@
 //! Each holder gets one file with its certificate and private key, so a machine needs only `authority.pem` and the
 //! files of its own nodes. Running the command again renews the certificates under the same authority, which allows a
 //! rolling restart.
+//!
+//! The keys are ECDSA P-256. Slower ones, such as P-384, would delay the restart of a large group.
 
 use crate::Protocols;
 use crate::args::Certify;

@@ -1,4 +1,7 @@
 //! `anabranch inspect`: tables and counters of running nodes.
+//!
+//! The whole key of a table is a hash lookup. For fewer columns, or for a view, the node may scan, and sends only the
+//! matches. Only a transcript can show views that store no rows.
 
 use crate::Protocols;
 use crate::args::{Format, Inspect};

@@ -1,4 +1,23 @@
 //! The drill: loads the service, kills a host, takes a backup, upgrades, restores the backup, and checks the history.
+//!
+//! It loads objects of 112 bytes, and runs four clients of the gateway during the other steps. `--no-replicas` runs it
+//! without replicas. It fails unless:
+//!
+//! - both deployments list exactly the loaded objects;
+//! - the clients' history is linearizable, including refusals;
+//! - the backup has each of the clients' buckets as it was at one moment during the backup.
+//!
+//! # Methods of the printed figures
+//! - **CPU for a put, or for a page of 100 keys:** the CPU time of the busiest host's process, while one partition at a
+//!   time gets requests from the Rust client. Puts include snapshots and growth.
+//! - **Slowest put:** the longest latency during loading, with 256 open requests.
+//! - **Memory for an object:** the growth of each host's `VmRSS`. With `--partitions 1`, one host has the primary with
+//!   its replica, and the others only a standby.
+//! - **Peak over steady memory:** `VmHWM` over the least `VmRSS` after loading; for the killed host, also after its
+//!   restart.
+//! - **Longest wait:** the longest time between two responses to one client, during the kill, the backup or the
+//!   upgrade.
+//! - **Restart, restore:** the time until `status` succeeds, which includes its polling.
 
 use crate::bulk::Bulk;
 use crate::clients::{Clients, Gateway, list_restored, until};

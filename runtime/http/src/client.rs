@@ -1,4 +1,7 @@
 //! A client for one URL, which keeps its credentials out of messages.
+//!
+//! A URL with `USER:PASSWORD@` uses basic authentication instead of the token. Messages show only the URL's scheme,
+//! host and port. In an error response, `***` replaces the token and the rest of the URL.
 
 use crate::{EndpointError, RequestError, Token, tls};
 use base64::prelude::{BASE64_STANDARD, Engine};

@@ -4,7 +4,8 @@
 //!   are sending as broken, and never read the error response.
 //! - The server rejects cross-site requests, which a browser on this machine could send. [`HOSTS`] lists further
 //!   trusted host names.
-//! - It bounds its connections, and the memory of all bodies.
+//! - It bounds its connections, and the memory of all bodies. Unread responses share 256 MiB; beyond that, a
+//!   connection is closed instead.
 //! - It treats `HEAD` as `GET`, and responds to `GET /healthz` itself, without a token.
 //!
 //! [`Access`] adds a token and TLS to a server. `Endpoint`, with the feature `client`, is the matching client.

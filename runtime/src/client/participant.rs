@@ -27,6 +27,14 @@ pub trait State {
 }
 
 /// A client's own [`State`], with the speculative session whose responses the state depends on.
+///
+/// - Pass the result of [`Participant::act`] to [`Participant::settle`]. A plain `barrier` does not roll the state
+///   back, and `settle` returns [`RolledBack`] for any other value.
+/// - Requests may depend on persisted versions, but not on changes of the same action.
+/// - `open` and `settle` wait as a barrier does. A version that they confirm survives any later failure of the nodes.
+/// - After [`RolledBack`], read the state before you retry. Earlier actions may have committed.
+/// - Settle all actions before a rescale, or an upgrade that reorders roles. Unsettled actions are rolled back.
+/// - Restore the state from a backup together with the deployment. Otherwise `open` may hang, or keep a lost version.
 pub struct Participant<S> {
     client: Client,
     thread: SpeculativeSession,

@@ -18,6 +18,12 @@
 //! ```
 //!
 //! `run` returns an [`Uncommitted`], which only [`Uncommitted::barrier`] unwraps.
+//!
+//! - Other deployments count as external side effects. A role under group commit accepts a session's request only after
+//!   a barrier.
+//! - A barrier also returns [`RolledBack`] after a rescale, and if a node that it depends on was replaced or has
+//!   stopped speculating.
+//! - A lost disk rolls nothing back: the other nodes keep what they received from a replaced node.
 
 use super::{Client, ConnectError};
 

@@ -2,6 +2,8 @@
 //!
 //! An empty data directory does not show whether its node is new, or has lost its disk together with the node list. So
 //! such a node starts only if the node list has a line `NODE.init`. Once it has started, it is listed as having run.
+//!
+//! If all nodes are on loopback and share the default `data_dir`, they found themselves once all have started.
 
 use super::{Nodes, StoreError, owner_protocol};
 use crate::deploy::{Deployment, Durability};

@@ -3,6 +3,14 @@
 //! A [`Deployment`] holds only socket addresses. For a name, that is the address which it had when the file was read,
 //! or a placeholder if it had none. This module remembers the name behind each such address. Lookups run on their own
 //! threads, so that a name server that is down blocks no event loop.
+//!
+//! - A failed lookup keeps the last address. A name that never resolved makes only its own nodes unreachable, and they
+//!   start only with `node --listen`.
+//! - All addresses of a name are dialled. If it has both families, its nodes listen on all interfaces with TLS, and
+//!   otherwise on IPv4.
+//! - If a name resolves to loopback, its nodes listen on all interfaces with `tls` or `insecure`. That does not apply
+//!   to `localhost`, or to a file with several loopback addresses.
+//! - `member add` and `member move` record an IP address, not the name.
 
 use super::Deployment;
 use anabranch_core::data::StableHasher;

@@ -1,4 +1,7 @@
 //! The secret that every connection must prove, unless a deployment has TLS or is `insecure`.
+//!
+//! A deployment that is built in code keeps its secret in the directory of `durable_in`, or else in memory. In a git
+//! work tree, a new secret is added to a `.gitignore`.
 
 use super::Deployment;
 use crate::private;

@@ -4,6 +4,9 @@
 //! until the next graceful stop, this file holds the [identities](Disk::identity) of itself and of the newest segment.
 //! A tool that restores files, or only the changed ones, gives them other identities. One that overwrites files in place
 //! does not, so a node that writes replaces this file every second.
+//!
+//! A copy that overwrites the files in place can therefore go unnoticed if it was made within a second of the last
+//! write.
 
 use super::read_note;
 use anabranch_core::disk::{Disk, DiskError};

@@ -1,4 +1,12 @@
 //! `anabranch deploy --target kubernetes`: StatefulSets, with a Service for each pod, and disruption budgets.
+//!
+//! - A role has one StatefulSet, or one for each instance if it has several partitions. The replica `store.0b` is the
+//!   pod `NAME-store-0-0-1-0`.
+//! - Each node has a Service, since its address must outlive its pod.
+//! - One budget of one pod covers a role and its parts, or with `workers` all hosts. A pod with an empty member slot
+//!   counts as ready, so that it blocks no drain.
+//! - With `workers`, the claim `data-NAME-ROLE-0-0-0` stays pending, so that the `update.sh` of a file without
+//!   `workers` fails instead of starting empty nodes. Delete that claim after a rescale to such a file.
 
 use super::bundle::{Bundle, STORAGE_TLS};
 use super::{Batch, PORT, Site, shell_word, update, yaml_string};
