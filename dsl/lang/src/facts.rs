@@ -12,7 +12,7 @@ mod totals;
 pub use carried::carried_tables;
 pub use copies::durable_copies;
 pub use derivations::{Derivation, Term, derivations};
-pub use roles::{RoleFacts, has_sessions, request_numbers_are_timestamps};
+pub use roles::{RoleFacts, has_sessions, request_numbers_are_timestamps, spread_requests};
 pub use totals::durable_totals;
 
 use crate::ir::{Expr, Head, Literal, Pattern, Protocol, RelId, Rule, Tokens};

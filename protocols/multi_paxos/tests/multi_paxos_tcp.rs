@@ -58,6 +58,14 @@ fn compare_and_set_loses_no_increment() {
     stop(cluster);
 }
 
+/// The other requests need the leader.
+#[test]
+fn clients_spread_only_reads() {
+    let protocol = multi_paxos::protocol().descriptor();
+    let spread = protocol.requests.iter().filter(|request| protocol.spread_requests.contains(&request.tag));
+    assert_eq!(Vec::from_iter(spread.map(|request| request.name)), ["read"]);
+}
+
 /// Each of two clients reaches only one proposer, and one of those proposers is a follower.
 #[test]
 fn a_follower_forwards_commands_if_the_client_cannot_reach_the_leader() {

@@ -13,5 +13,6 @@ mod members;
 mod quota;
 mod session;
 mod speculation;
+mod spread;
 mod stable;
 mod store;

@@ -91,6 +91,8 @@ pub struct Mock<B> {
     /// The role whose votes are counted.
     pub voter: Option<usize>,
     pub resend: bool,
+    /// Any instance can respond to the request.
+    pub is_spread: bool,
     /// All roles are parts of the first and share its fate.
     pub fate: bool,
     pub by: Option<usize>,
@@ -107,6 +109,7 @@ impl<B: Behaviour> Mock<B> {
             numbers_are_timestamps: false,
             voter: None,
             resend: false,
+            is_spread: false,
             fate: false,
             by: None,
             params: Vec::new(),
@@ -156,6 +159,7 @@ impl<B: Behaviour> Mock<B> {
             role_infos: Vec::from_iter((0..self.roles.len()).map(role)).leak(),
             request_numbers_are_timestamps: self.numbers_are_timestamps,
             requests: vec![request],
+            spread_requests: if self.is_spread { &[ASK] } else { &[] },
             params: self.params.clone(),
             tables: roles.map(table).collect(),
             events: vec![MessageInfo {

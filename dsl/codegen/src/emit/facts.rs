@@ -47,6 +47,7 @@ pub fn fields(written: &Protocol, plain: &Protocol) -> TokenStream {
     });
     let agreed = plain.params.iter().filter(|param| param.agreed).map(|param| &param.name);
     let per_shard = (0u16..).zip(&plain.relations).filter(|(_, r)| plain.is_per_shard(r)).map(|(tag, _)| tag);
+    let spread = facts::spread_requests(plain).into_iter().map(|request| request.0 as u16);
     let (is_sharded, timestamps) = (plain.is_sharded(), facts::request_numbers_are_timestamps(written));
     let derivations = facts::derivations(plain).into_iter().map(|one| derivation(plain, one));
     quote! {
@@ -59,6 +60,7 @@ pub fn fields(written: &Protocol, plain: &Protocol) -> TokenStream {
         agreed_params: &[#(#agreed),*],
         is_sharded: #is_sharded,
         per_shard_requests: &[#(#per_shard),*],
+        spread_requests: &[#(#spread),*],
         request_numbers_are_timestamps: #timestamps,
     }
 }

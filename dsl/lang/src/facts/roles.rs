@@ -4,7 +4,7 @@ use super::sent_to_self;
 use crate::ir::query::{atoms, nested_exprs};
 use crate::ir::visit::Visit;
 use crate::ir::{
-    Expr, Head, Literal, Machine, Pattern, Protocol, RelationKind, RoleId, Routing, Rule, Tokens,
+    Expr, Head, Literal, Machine, Pattern, Protocol, RelId, RelationKind, RoleId, Routing, Rule, Tokens,
 };
 use crate::token::cursor::{is_member, is_punct, is_word};
 use proc_macro2::{TokenStream, TokenTree};
@@ -70,6 +70,15 @@ pub fn request_numbers_are_timestamps(p: &Protocol) -> bool {
         nested_exprs(rule).iter().any(|e| occurs(e.tokens.stream(), &is_read))
     };
     !p.machines.is_empty() || p.rules.iter().any(reads_number)
+}
+
+/// The requests that any instance can respond to: clients may retry them anywhere, and no rule redirects them.
+pub fn spread_requests(p: &Protocol) -> Vec<RelId> {
+    let is_spread = |&id: &RelId| {
+        matches!(&p.relation(id).kind, RelationKind::Request(request) if request.resend && request.by.is_none())
+            && !p.rules.iter().any(|rule| matches!(rule.head, Head::Redirect { rel, .. } if rel == id))
+    };
+    (0..p.relations.len() as u32).map(RelId).filter(is_spread).collect()
 }
 
 /// Whether the type of a state machine is built from `Sessions`.

@@ -14,6 +14,7 @@ mod error;
 mod follow;
 mod late;
 mod speculate;
+mod spread;
 mod take;
 mod window;
 
@@ -110,6 +111,8 @@ struct Remote<S> {
     is_leaving: bool,
     /// The node runs a version without the client's additions.
     is_older: bool,
+    /// The node was late, and no [run](spread) begins there before this time.
+    avoided_until: Duration,
 }
 
 impl<S> Remote<S> {
@@ -134,6 +137,7 @@ impl<S> Remote<S> {
             search: None,
             is_leaving: false,
             is_older: false,
+            avoided_until: Duration::ZERO,
         }
     }
 
@@ -161,6 +165,8 @@ struct RequestKind {
     route: Option<RequestRoute>,
     /// Its route is the number of a shard.
     is_per_shard: bool,
+    /// Its role has several instances, and each can respond to it.
+    is_spread: bool,
 }
 
 struct Pending {
@@ -339,6 +345,8 @@ impl<S: Sock> Client<S> {
                 by: r.by.is_some(),
                 route: r.route,
                 is_per_shard: protocol.per_shard_requests.contains(&r.tag),
+                is_spread: protocol.spread_requests.contains(&r.tag)
+                    && layout.roles[usize::from(r.role)].instances > 1,
             });
         }
         // Start the round robin so that instance 0 is next.
@@ -707,7 +715,9 @@ impl<S: Sock> Client<S> {
             }
             To::Leader => self.first_up(role, partition, preferred, now),
             _ if resend => {
-                let last = self.node(role, preferred, partition);
+                let instance =
+                    if kind.is_spread { self.spread(index, role, partition, now) } else { preferred };
+                let last = self.node(role, instance, partition);
                 if self.remote(last).phase == Phase::Up { last } else { self.next_up(role, partition, now) }
             }
             _ => self.next_up(role, partition, now),

@@ -30,6 +30,8 @@ pub struct Descriptor {
     pub is_sharded: bool,
     /// The tags of the requests of a sharded protocol that name their shard, instead of having a key.
     pub per_shard_requests: &'static [u16],
+    /// The tags of the requests that any instance of their role can respond to. A busy client spreads them.
+    pub spread_requests: &'static [u16],
     /// Durable state that one part copies to another.
     pub copies: &'static [CopyInfo],
     /// Durable variables of which each partition holds a partial result.

@@ -233,6 +233,10 @@ impl<S: Sock> Client<S> {
         if was_sent && !pending.resend {
             return;
         }
+        if was_sent {
+            let waited = now.saturating_sub(pending.since);
+            self.avoid(node, waited, now);
+        }
         let kind = self.kinds[usize::from(tag)].clone().expect("a known request");
         // After a redirect, the request goes to the named instance. Otherwise it goes to the next one.
         if was_sent || !self.remote(node).takes() {

@@ -1,8 +1,8 @@
 //! The client's receive path: handshakes, responses and redirects.
 
 use super::{
-    ACK_BYTES, CallError, Client, HEARD, LinkError, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote, Ticket,
-    nanos,
+    ACK_BYTES, CallError, Client, HEARD, LinkError, OVERDUE, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote,
+    Ticket, nanos,
 };
 use crate::host::conn::{Fill, Sock};
 use crate::host::upgrade::NOT_TAKEN;
@@ -248,10 +248,13 @@ impl<S: Sock> Client<S> {
                         let (tag, node, tries) = (pending.tag, pending.node, pending.tries);
                         let took = nanos(now).saturating_sub(nanos(pending.since));
                         let usual_ns = &mut self.windows[window].usual_ns;
+                        let overdue_ns = OVERDUE * *usual_ns;
                         *usual_ns = (7 * *usual_ns + took) / 8;
                         if tries > 0 {
                             // The last node tried is probably the leader.
                             self.prefer(tag, node);
+                        } else if took > overdue_ns {
+                            self.avoid(node, Duration::from_nanos(took - overdue_ns), now);
                         }
                     }
                     self.complete(ticket, Ok(content));
@@ -276,6 +279,7 @@ impl<S: Sock> Client<S> {
         if position.role == role {
             let window = self.window_of(node);
             self.windows[window].preferred[usize::from(role)] = position.instance;
+            self.windows[window].run = Default::default();
         }
     }
 

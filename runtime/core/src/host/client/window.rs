@@ -2,6 +2,7 @@
 
 use super::Pending;
 use super::alarms::{Alarm, Alarms};
+use super::spread::Run;
 use crate::sessions::REMEMBERED;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub(super) struct Window {
     /// By role: the instance that last seemed to be the leader.
     pub preferred: Vec<u32>,
     pub turn: u32,
+    pub run: Run,
 }
 
 impl Window {
@@ -50,6 +52,7 @@ impl Window {
             alarms,
             preferred,
             turn,
+            run: Run::default(),
         }
     }
 
