@@ -16,6 +16,15 @@ type Load = (u32, &'static str, f64);
 /// The numbers of keys, each with the load that precedes its measurements. The second writes 95% of its keys.
 const KEYS: [(u32, Load); 2] = [(1, (16, "SET", 2.5e5)), (1_000_000, (64, "SET", 3e6))];
 const LOADS: [Load; 4] = [(16, "SET", 1e6), (16, "GET", 1e6), (1, "SET", 1.5e5), (1, "GET", 1.5e5)];
+/// Further inputs without pipelining: the name, the bytes of a key and of a value, and the numbers of connections, of keys
+/// and of requests.
+type Case = (&'static str, usize, usize, u32, u32, f64);
+const CASES: [Case; 3] = [
+    ("keys of 200 bytes", 200, 256, 50, 10_000, 6e4),
+    ("values of 64 KiB", 16, 64 << 10, 50, 1000, 8e3),
+    ("1,000 connections", 16, 256, 1000, 10_000, 6e4),
+];
+const COMMANDS: [&str; 2] = ["SET", "GET"];
 
 pub fn run(context: &mut Context<'_>) -> Result<()> {
     if !are_installed(context, &["redis-server", "redis-benchmark"]) {
@@ -25,6 +34,8 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
     for (storage, is_durable) in [("memory", false), ("disk", true)] {
         // By load, number of keys, store and round.
         let mut rates: [[[Vec<f64>; 2]; 2]; 4] = Default::default();
+        // By case, command, store and round.
+        let mut case_rates: [[[Vec<f64>; 2]; 2]; 3] = Default::default();
         for round in 1..=options.effort().store_rounds {
             for (i, store) in STORES.into_iter().enumerate() {
                 context.progress.step(&format!("{store}, {storage}, round {round}"));
@@ -37,6 +48,11 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
                     throughput(&server, warm_up, keys, options.effort().length)?;
                     for (load, rates) in LOADS.into_iter().zip(&mut rates) {
                         rates[k][i].push(throughput(&server, load, keys, options.effort().length)?);
+                    }
+                }
+                for (case, rates) in CASES.into_iter().zip(&mut case_rates) {
+                    for (command, rates) in COMMANDS.into_iter().zip(rates) {
+                        rates[i].push(case_throughput(&server, case, command, options.effort().length)?);
                     }
                 }
             }
@@ -60,6 +76,25 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
                 ],
             );
         }
+        for ((input, ..), rates) in CASES.into_iter().zip(case_rates) {
+            for (command, [redis, kv]) in COMMANDS.into_iter().zip(rates) {
+                context.findings.measurements.push(
+                    json!({ "storage": storage, "input": input, "command": command, "redis": redis, "kv": kv }),
+                );
+                let [redis, kv] = [redis, kv].map(|rounds| median(rounds).unwrap_or_default());
+                context.findings.row(
+                    "The key-value store against Redis: operations per second, with other inputs",
+                    [
+                        ("Storage", storage.into()),
+                        ("Input", input.into()),
+                        ("Command", command.into()),
+                        ("Redis", thousands(redis)),
+                        ("`kv`", thousands(kv)),
+                        ("Ratio", format!("{:.2}", kv / redis)),
+                    ],
+                );
+            }
+        }
     }
     Ok(())
 }
@@ -81,12 +116,27 @@ fn throughput(server: &Server, (pipeline, command, requests): Load, keys: u32, l
     rate(&args, command)
 }
 
+fn case_throughput(server: &Server, case: Case, command: &str, length: f64) -> Result<f64> {
+    let (_, key_bytes, value_bytes, connections, keys, requests) = case;
+    // `redis-benchmark` replaces the placeholder by as many digits.
+    let mut words = format!("{command} {:k>key_bytes$}", "__rand_int__");
+    if command == "SET" {
+        words = format!("{words} {}", "v".repeat(value_bytes));
+    }
+    let (port, requests) = (server.port, requests * length);
+    rate(
+        &format!("-h 127.0.0.1 -p {port} -c {connections} --csv -r {keys} -n {requests:.0} {words}"),
+        command,
+    )
+}
+
 /// Runs `redis-benchmark --csv`, and returns the rate of `command`.
 pub(super) fn rate(args: &str, command: &str) -> Result<f64> {
     let csv = output(Command::new("redis-benchmark").args(args.split(' ')))?;
-    let prefix = format!("\"{command}\",\"");
+    // A row begins with the quoted command, perhaps with its arguments, and the quoted rate.
+    let prefix = format!("\"{command}");
     let rate = csv
         .lines()
-        .find_map(|line| line.strip_prefix(prefix.as_str())?.split('"').next()?.parse::<f64>().ok());
+        .find_map(|line| line.strip_prefix(prefix.as_str())?.split('"').nth(2)?.parse::<f64>().ok());
     rate.ok_or_else(|| anyhow!("`redis-benchmark` printed no rate for {command}: {csv}"))
 }
