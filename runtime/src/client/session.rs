@@ -8,8 +8,8 @@ use crate::deploy::Deployment;
 use crate::transport;
 use anabranch_core::data::StableHasher;
 use anabranch_core::data::{Bytes, Schema};
-use anabranch_core::host::Sock;
 use anabranch_core::host::client::To;
+use anabranch_core::host::{Fill, Sock};
 use anabranch_core::link::points::Points;
 use anabranch_core::node::{Protocol, RequestInfo};
 use anabranch_core::value::Value;
@@ -22,6 +22,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
@@ -306,9 +307,28 @@ fn decode(schema: &Schema, bytes: &[u8]) -> Result<Value, CallError<Value>> {
 /// A socket of the caller's tokio runtime.
 struct Tokio(TcpStream);
 
+impl Tokio {
+    /// Runs a read into `room` bytes. A short read has drained the socket, and tokio is told so. Otherwise the socket
+    /// would stay ready until a further system call finds nothing.
+    fn read_with(&self, room: usize, read: impl FnOnce() -> rustix::io::Result<usize>) -> io::Result<usize> {
+        let mut short = None;
+        let full = self.0.try_io(Interest::READABLE, || {
+            let count = read()?;
+            short = (0 < count && count < room).then_some(count);
+            if short.is_some() { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }
+        });
+        short.map_or(full, Ok)
+    }
+}
+
 impl Sock for Tokio {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.0.try_read(into)
+        self.read_with(into.len(), || rustix::io::read(&self.0, into))
+    }
+    fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
+        let room = to.capacity() - to.len();
+        let count = self.read_with(room, || rustix::io::read(&self.0, rustix::buffer::spare_capacity(to)))?;
+        Ok(Fill::of(count, room))
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
         match from {
