@@ -9,10 +9,10 @@
 //! - Each channel adds at most [`TURN`] bytes to the output before all of that has been written.
 
 use super::hello::{Dialler, Refusal};
-use crate::host::Sock;
+use crate::host::{Fill, Sock};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, IoSlice, Read};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -22,6 +22,8 @@ const WINDOW: usize = 4 << 20;
 const TURN: usize = 256 << 10;
 /// An empty buffer keeps at most this capacity.
 const KEPT: usize = 2 * TURN;
+/// The output shrinks only after every this many writes. A busy one would grow again at once, which copies it twice.
+const SHRINK_EVERY: u64 = 64;
 
 /// The value is the node that the channel leads to.
 const OPEN: u8 = 1;
@@ -193,7 +195,9 @@ impl Mux {
             return Ok(false);
         }
         state.output.clear();
-        state.output.shrink_to(KEPT);
+        if state.generation.is_multiple_of(SHRINK_EVERY) {
+            state.output.shrink_to(KEPT);
+        }
         (state.sent, state.generation) = (0, state.generation + 1);
         while let Some(number) = state.waiting.pop() {
             state.update(number, |_| ());
@@ -252,10 +256,9 @@ impl Channel {
     pub fn accept(&self, owner: Owner) {
         self.mux.lock().update(self.number, |channel| channel.owner = Some(owner));
     }
-}
 
-impl Sock for Channel {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    /// Removes up to `room` bytes of input, and passes them to `copy` as two slices.
+    fn take_input(&self, room: usize, copy: impl FnOnce(&[u8], &[u8])) -> io::Result<usize> {
         let state = &mut *self.mux.lock();
         let channel = state.channels.get_mut(&self.number).expect("only a drop removes a channel");
         if channel.input.is_empty() {
@@ -265,8 +268,10 @@ impl Sock for Channel {
                 (true, true) => Ok(0),
             };
         }
-        let count = into.len().min(channel.input.len());
-        channel.input.read_exact(&mut into[..count])?;
+        let (count, (front, back)) = (room.min(channel.input.len()), channel.input.as_slices());
+        let front = &front[..count.min(front.len())];
+        copy(front, &back[..count - front.len()]);
+        channel.input.drain(..count);
         channel.consumed += count;
         if channel.input.is_empty() {
             channel.input.shrink_to(KEPT);
@@ -279,6 +284,24 @@ impl Sock for Channel {
             state.push(self.number, CREDIT, consumed);
         }
         Ok(count)
+    }
+}
+
+impl Sock for Channel {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.take_input(into.len(), |front, back| {
+            into[..front.len()].copy_from_slice(front);
+            into[front.len()..][..back.len()].copy_from_slice(back);
+        })
+    }
+
+    fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
+        let room = to.capacity() - to.len();
+        let count = self.take_input(room, |front, back| {
+            to.extend_from_slice(front);
+            to.extend_from_slice(back);
+        })?;
+        Ok(Fill::of(count, room))
     }
 
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
@@ -372,6 +395,28 @@ mod tests {
         assert!(received == bytes[..WINDOW]);
         assert!(matches!(carry(&b, &a, 1)[..], [Event::Ready((1, 0))]));
         assert_eq!(bulk.write(&[IoSlice::new(&bytes[sent..])]).unwrap(), TURN);
+    }
+
+    #[test]
+    fn input_that_wraps_around_its_buffer_is_read_in_order() {
+        let (a, b) = (Mux::new(true, None), Mux::new(false, None));
+        let (mut near, mut far) = connect(&a, &b, 1);
+        let (bytes, mut received) = (Vec::from_iter((0..7000).map(|at| (at % 251) as u8)), Vec::new());
+        for (turn, piece) in bytes.chunks(70).enumerate() {
+            near.write(&[IoSlice::new(piece)]).unwrap();
+            carry(&a, &b, 100);
+            let mut into = vec![0; 67];
+            if turn % 2 == 0 {
+                assert_eq!(far.read(&mut into).unwrap(), 67);
+            } else {
+                into.clear();
+                assert_eq!(far.append(&mut into).unwrap(), Fill::More);
+            }
+            received.extend(into);
+        }
+        received.reserve(1000);
+        assert_eq!(far.append(&mut received).unwrap(), Fill::Drained);
+        assert!(received == bytes);
     }
 
     #[test]
