@@ -128,7 +128,7 @@ impl Remote {
                 .map_err(|error| CallError::Unknown(format!("the response is malformed: {error}")))
         };
         let (mut outcome, mut replicas) = (ask(&self.client).await?, 0..self.replicas);
-        // The client sticks to the replica that responded last, so the others must be addressed explicitly.
+        // A client with one request in flight sticks to its replica, so the others must be addressed explicitly.
         while outcome.lacks_copy()
             && let Some(replica) = replicas.next()
         {
@@ -644,7 +644,9 @@ async fn send(
         }
     }
     replies.clear();
-    // Releases the capacity left over from a long reply.
-    replies.shrink_to(READ_BYTES);
+    // Releases the capacity left over from a long reply. Shrinking would copy the part that stays.
+    if replies.capacity() > READ_BYTES {
+        *replies = Vec::new();
+    }
     share.hold(kept + input.len())
 }
