@@ -208,9 +208,7 @@ fn deployments(args: &Kv) -> Vec<Deployment> {
             ),
         };
         let group = anabranch_kv::deployment(protocol, &name, args.nodes, args.spare, dir.as_deref());
-        // In memory, all shards run in this process, and share its cores.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from) as u32;
-        let share = Some(cores.div_ceil(args.shards)).filter(|n| args.memory && group.layout().nodes() > *n);
+        let share = anabranch_kv::workers_in_memory(&group, args.shards).filter(|_| args.memory);
         Deployment { workers: args.workers.or(share).map(Workers::new), ..group }
     };
     (0..args.shards).map(group).collect()

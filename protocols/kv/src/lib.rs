@@ -82,3 +82,12 @@ pub fn deployment(
         None => deployment,
     }
 }
+
+/// The number of workers for each shard of a store that runs in the process of its RESP proxy. `None` if each node can
+/// have a core.
+///
+/// The proxy needs a core too. Nodes on one worker exchange messages without system calls.
+pub fn workers_in_memory(shard: &Deployment, shards: u32) -> Option<u32> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from) as u32;
+    Some((cores - 1).max(1).div_ceil(shards)).filter(|workers| shard.layout().nodes() > *workers)
+}

@@ -1,9 +1,9 @@
 //! The nodes, RESP proxy and allocator of `anabranch kv`, without the long build of the whole command.
 //!
-//! As in the command, nodes are processes if they have a data directory, and threads otherwise.
+//! As in the command, nodes are processes if they have a data directory, and share workers otherwise.
 
 use anabranch::core::node::Protocol;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, Workers};
 use anabranch::embed::LocalCluster;
 use anabranch::launch::{self, Cluster, LaunchOptions};
 use anabranch_allocator as _;
@@ -25,6 +25,9 @@ enum Command {
         shards: u32,
         #[arg(long, default_value = "connection", value_parser = ["connection", "shard"])]
         order: String,
+        /// Gives each node a thread, whose CPU time can then be measured.
+        #[arg(long)]
+        thread_per_node: bool,
     },
     /// Runs one node of a durable store.
     #[command(hide = true)]
@@ -42,11 +45,16 @@ fn main() -> Result<()> {
             let cluster = Cluster::launch(protocol, deployment, options, &mut |_| {})?;
             serve(port, &[cluster.deployment()], true, Order::Connection)
         }
-        Command::Memory { port, shards, order } => {
+        Command::Memory { port, shards, order, thread_per_node } => {
             let start = |shard: u32| {
                 let deployment =
                     anabranch_kv::deployment(protocol.as_ref(), &format!("kv-{shard}"), 3, 0, None);
-                LocalCluster::start(protocol.clone(), deployment)
+                let workers =
+                    anabranch_kv::workers_in_memory(&deployment, shards).filter(|_| !thread_per_node);
+                LocalCluster::start(
+                    protocol.clone(),
+                    Deployment { workers: workers.map(Workers::new), ..deployment },
+                )
             };
             let clusters = (0..shards).map(start).collect::<Result<Vec<_>, _>>()?;
             let order = if order == "shard" { Order::Shard } else { Order::Connection };

@@ -27,7 +27,7 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
                 &options.out,
                 port,
                 &program,
-                &format!("memory {port} --shards {shards} --order {order}"),
+                &format!("memory {port} --shards {shards} --order {order} --thread-per-node"),
             )?;
             server.wait_until_listening()?;
             measure(&server, COMMANDS * options.effort().length / 4.0)?;
