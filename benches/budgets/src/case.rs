@@ -2,6 +2,8 @@
 
 use crate::cluster::Cluster;
 use crate::counted;
+use crate::ledger_scaled::ledger_scaled;
+use crate::object_store::objects;
 use crate::ordered::ordered;
 use crate::pages;
 use anabranch::core::host::Counters;
@@ -12,6 +14,18 @@ use std::process::Command;
 
 /// The number of warm-up requests, which fill tables and buffers, and also the number of counted requests.
 const REQUESTS: u64 = 32 << 10;
+
+/// Puts of new keys of 200 bytes. The range of sizes makes the workload prepare a different one for each request.
+const PUTS: &str = "
+    [[setup]]
+    name = 'create'
+    args = { bucket = { uniform = 16 }, quota = { constant = 1000000000000 } }
+    [[request]]
+    name = 'put'
+    args.bucket = { uniform = 16 }
+    args.key = { payload = 200 }
+    args.size = { uniform = 20000 }
+    args.condition = { variant = 'Any' }";
 
 #[derive(Clone, Copy)]
 pub struct Case<'a> {
@@ -28,7 +42,7 @@ impl Case<'_> {
     }
 
     fn requests(&self) -> u64 {
-        if self.protocol == "pages" { REQUESTS / 16 } else { REQUESTS }
+        if matches!(self.protocol, "pages" | "two_pc_64k") { REQUESTS / 16 } else { REQUESTS }
     }
 
     /// The figure that the budget limits.
@@ -83,6 +97,12 @@ impl Case<'_> {
                 anabranch_protocols::two_pc::two_pc::protocol(),
                 include_str!("../../../protocols/two_pc/workload.toml"),
             ),
+            "two_pc_64k" => (
+                anabranch_protocols::two_pc::two_pc::protocol(),
+                "payload = 65536\ninstances.participant = 3",
+            ),
+            "bank" => (ledger_scaled::protocol(), include_str!("../../../tests/cases/ledger.workload.toml")),
+            "objects" => (objects::protocol(), PUTS),
             "multi_paxos" => (
                 anabranch_multi_paxos::multi_paxos::protocol(),
                 include_str!("../../../protocols/multi_paxos/workload.toml"),
@@ -109,7 +129,7 @@ impl Case<'_> {
         match self.protocol {
             "ordered" => cluster.serve_backlogs(1, self.clients.parse()?, REQUESTS),
             "pages" => cluster.serve(16, self.requests()),
-            _ => cluster.serve(self.clients.parse()?, REQUESTS),
+            _ => cluster.serve(self.clients.parse()?, self.requests()),
         }
     }
 }

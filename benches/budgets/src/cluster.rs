@@ -8,6 +8,7 @@ use anabranch::core::host::{Config, Counters, Environment, Host, SpeculationConf
 use anabranch::core::node::{Ids, Layout, NodeIndex, NodePosition, Protocol, Setup};
 use anabranch::core::wal::Catalog;
 use anabranch::deploy::{Durability, Syncs};
+use anabranch_measure::workload::Prepared;
 use anabranch_measure::{Workload, WorkloadFile};
 use anyhow::{Result, anyhow};
 use std::sync::Arc;
@@ -88,6 +89,11 @@ fn start(
     Ok(Host::new(config, node, world, Duration::ZERO)?)
 }
 
+fn send(client: &mut Client<Pipe>, request: &Prepared, now: Duration) {
+    let to = request.route.map_or(To::Leader, To::Key);
+    client.submit(request.tag, &request.args, to, 0, Duration::from_secs(30), now);
+}
+
 impl Cluster {
     /// `workload` is the text of a workload file.
     pub fn new(protocol: &dyn Protocol, workload: &str, durability: Durability) -> Result<Cluster> {
@@ -119,6 +125,10 @@ impl Cluster {
         };
         while cluster.now < SETTLED {
             cluster.turn()?;
+        }
+        for request in cluster.workload.clone().setup_requests() {
+            send(&mut cluster.client, request, cluster.now);
+            cluster.serve(0, 0)?;
         }
         Ok(cluster)
     }
@@ -163,9 +173,7 @@ impl Cluster {
     }
 
     fn submit(&mut self) {
-        let (request, timeout) = (self.workload.nth(self.submitted), Duration::from_secs(30));
-        let to = request.route.map_or(To::Leader, To::Key);
-        self.client.submit(request.tag, &request.args, to, self.submitted, timeout, self.now);
+        send(&mut self.client, self.workload.nth(self.submitted), self.now);
         self.submitted += 1;
     }
 

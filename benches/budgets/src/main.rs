@@ -10,6 +10,12 @@
 
 mod case;
 mod cluster;
+#[path = "../../../tests/cases/ledger_scaled.rs"]
+#[rustfmt::skip]
+mod ledger_scaled;
+#[path = "../../../examples/objects/src/lib.rs"]
+#[allow(dead_code)]
+mod object_store;
 mod ordered;
 mod pages;
 mod wal;
@@ -19,6 +25,7 @@ use anyhow::{Result, bail};
 use case::Case;
 use clap::Parser;
 use comfy_table::{CellAlignment, Table, presets};
+use object_store::{Condition, Error, Job, Step, may_delete, may_put, may_upload, part_number};
 use std::process::ExitCode;
 
 const BUDGETS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/budgets.txt");

@@ -1,6 +1,10 @@
 //! The protocols that are measured, with their deployments, workloads and published figures.
 
 use crate::durability::chain;
+use crate::ledger::ledger;
+use crate::ledger_scaled::ledger_scaled;
+use crate::object_store::objects;
+use crate::peers::objects::in_rust::objects_in_rust;
 use crate::replicas::stores::{in_rules, in_rust};
 use crate::setup::{Pair, Scaled};
 use anabranch::core::node::Protocol;
@@ -134,16 +138,35 @@ pub fn sharded() -> [Pair; 2] {
     ]
 }
 
+/// A bank that `carry` has partitioned. A fifth of its requests are transfers.
+pub fn bank() -> Pair {
+    Pair {
+        name: "bank",
+        original: ledger::protocol(),
+        scaled: Scaled {
+            protocol: ledger_scaled::protocol(),
+            file: "protocol = 'ledger_scaled'\n[roles.bank]\npartitions = 20",
+        },
+        workload: include_str!("../../../tests/cases/ledger.workload.toml"),
+    }
+}
+
 fn pairs() -> impl Iterator<Item = Pair> {
     let of_paper = paper()
         .into_iter()
         .flat_map(|program| [program.pair, Pair { scaled: program.searched, ..program.pair }]);
-    of_paper.chain(micro()).chain(complete()).chain(sharded())
+    of_paper.chain(micro()).chain(complete()).chain(sharded()).chain([bank()])
 }
 
 /// The protocol that a node process runs.
 pub fn find(name: &str) -> Option<Arc<dyn Protocol>> {
-    let others = [chain::protocol(), in_rules::protocol(), in_rust::protocol()];
+    let others = [
+        chain::protocol(),
+        in_rules::protocol(),
+        in_rust::protocol(),
+        objects::protocol(),
+        objects_in_rust::protocol(),
+    ];
     let mut all = pairs().flat_map(|pair| [pair.original, pair.scaled.protocol]).chain(others);
     let protocol = all.find(|protocol| protocol.name == name)?;
     Some(Arc::new(protocol))

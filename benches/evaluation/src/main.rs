@@ -5,7 +5,16 @@ mod catalog;
 mod durability;
 mod failover;
 mod findings;
+#[path = "../../../tests/cases/ledger.rs"]
+mod ledger;
+#[path = "../../../tests/cases/ledger_scaled.rs"]
+#[rustfmt::skip]
+mod ledger_scaled;
 mod machine;
+// As a dependency, the example would bring the whole command with it.
+#[path = "../../../examples/objects/src/lib.rs"]
+#[allow(dead_code)]
+mod object_store;
 mod options;
 mod output;
 mod peers;
@@ -20,6 +29,7 @@ use anyhow::{Result, anyhow};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use findings::{Findings, Status};
+use object_store::{Condition, Error, Job, Step, may_delete, may_put, may_upload, part_number};
 use options::{Node, Options};
 use output::Output;
 use progress::Progress;
@@ -78,6 +88,7 @@ fn parts() -> Vec<Part> {
         parts.push(Part::new("sharded", pair.name, move |context| rewrites::sharded(context, &pair)));
     }
     parts.extend([
+        Part::new("complete", "bank", rewrites::bank),
         Part::new("sharded", "kv", peers::kv_shards::run),
         Part::new("workers", "shards", workers::shards),
         Part::new("workers", "partitions", workers::partitions),
@@ -95,6 +106,7 @@ fn parts() -> Vec<Part> {
         Part::new("services", "read_atomic", services::read_atomic),
         Part::new("peers", "handwritten", peers::two_pc::against_handwritten),
         Part::new("peers", "hydro", peers::two_pc::against_hydro),
+        Part::new("peers", "objects", peers::objects::run),
         Part::new("peers", "redis", peers::redis::run),
         Part::new("peers", "etcd", peers::etcd::run),
     ]);

@@ -3,6 +3,7 @@
 pub mod etcd;
 mod hydro;
 pub mod kv_shards;
+pub mod objects;
 pub mod programs;
 pub mod redis;
 pub mod server;

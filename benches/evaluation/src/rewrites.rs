@@ -53,6 +53,13 @@ pub fn complete(context: &mut Context<'_>, pair: &Pair) -> Result<()> {
     Ok(())
 }
 
+pub fn bank(context: &mut Context<'_>) -> Result<()> {
+    let pair = catalog::bank();
+    let gains = measure(context, &[pair.original()?, pair.planned("`carry`", pair.scaled)?], &[])?;
+    tabulate(&mut context.findings, "Complete protocols", &pair, &gains);
+    Ok(())
+}
+
 pub fn sharded(context: &mut Context<'_>, pair: &Pair) -> Result<()> {
     const SHARDS: u32 = 5;
     for keys in ["uniform", "zipf"] {

@@ -176,6 +176,11 @@ impl Workload {
         self.pool.len() as u64
     }
 
+    /// The requests to send first, in order.
+    pub fn setup_requests(&self) -> impl Iterator<Item = &Prepared> {
+        self.setup.iter().flat_map(|setup| &setup.requests)
+    }
+
     /// The n-th request. The sequence wraps around.
     #[inline]
     pub fn nth(&self, n: u64) -> &Prepared {
