@@ -287,6 +287,44 @@ fn params_texts_and_the_addresses_of_another_protocol() {
 }
 
 anabranch::protocol! {
+    protocol named;
+    role node;
+    request name(a: String, b: String) -> (first: (String, u64), known: bool, twins: u64) at node;
+    request recall(n: u64) -> (pair: (String, u64)) at node;
+
+    at node {
+        durable table pairs(n: u64 => pair: (String, u64));
+        table wrapped(pair: (String, u64), again: Option<(String, u64)>);
+        view lowest(=> min(pair)) <= pairs(_, pair);
+        view short(pair: (String, u64));
+        short((text, n)) <= pairs(_, (text, n)), if text.len() < 2;
+        event given(req: Req, low: String, high: String);
+        given(req, a.min(b), a.max(b)) <= name(req, a, b);
+        on given(_, low, high) {
+            pairs(low.len() as u64, (low, 1)) <=;
+            wrapped((low, 1), Some((high, 1))) <=;
+        }
+        event twins(req => count(pair)) <= given(req, ..), wrapped(pair, Some(pair));
+        event known(req) <= given(req, _, high), let pair = (high, 1), short(pair);
+        reply name(req, lowest[].unwrap_or_default(), true, twins[req].unwrap_or(0)) <~ known(req);
+        reply name(req, pair, false, twins[req].unwrap_or(0)) <~ given(req, ..), lowest(pair), !known(req);
+        reply recall(req, pairs[n].unwrap_or_default()) <~ recall(req, n);
+    }
+}
+
+#[test]
+fn tuples_with_texts_are_stored_compared_and_matched() {
+    let requests = [r#"name("zz", "yy")"#, r#"name("b", "b")"#, "recall(2)", "recall(3)"];
+    let script = String::from_iter(requests.map(|request| format!("> request {request} at node.0\n")));
+    let output = anabranch::transcript::run(named::protocol(), &format!("> deploy node=1\n{script}"))
+        .expect("it runs");
+    let replies = Vec::from_iter(output.lines().filter_map(|line| line.trim().strip_prefix("reply ")));
+    let expected =
+        [r#"r1 (("yy", 1), false, 0)"#, r#"r2 (("b", 1), true, 1)"#, r#"r3 (("yy", 1))"#, r#"r4 (("", 0))"#];
+    assert_eq!(replies, expected);
+}
+
+anabranch::protocol! {
     protocol limits;
     role node;
     param first: u64 = 10;

@@ -1,4 +1,4 @@
-//! Stores `String` and `Vec` columns as the types of `core::tables::shared`, which clone without allocation.
+//! Stores the columns of a [`Family`] as the types of `core::tables::shared`, which clone without allocation.
 //!
 //! [`retyped`] changes the types in a plan. A variable that only such columns bind is shared too. The emitters
 //! convert values where they enter or leave a user's expression, pattern or state machine.
@@ -44,6 +44,8 @@ pub(crate) enum Family {
     String,
     /// A `Vec` of built-in types. Threads cannot share a user's type, which may not be `Sync`.
     Vec,
+    /// A tuple of built-in types, with a `String` or a `Vec` among them.
+    Tuple,
 }
 
 impl Family {
@@ -54,7 +56,15 @@ impl Family {
             return Some(Family::String);
         }
         let is_built_in = || consists_of_scalars(protocol, ty, &["String", "Bytes", "Vec"]);
-        (name.starts_with("Vec<") && is_built_in()).then_some(Family::Vec)
+        if name.starts_with("Vec<") {
+            return is_built_in().then_some(Family::Vec);
+        }
+        let is_tuple = || matches!(syn::parse_str(&name), Ok(syn::Type::Tuple(_)));
+        (name.starts_with('(')
+            && is_built_in()
+            && !consists_of_scalars(protocol, ty, &["Bytes"])
+            && is_tuple())
+        .then_some(Family::Tuple)
     }
 
     /// The families that a role can share. It cannot share one whose name the protocol imports, or that its rules use
@@ -62,8 +72,10 @@ impl Family {
     pub(crate) fn shared_in(protocol: &Protocol, plan: &RolePlan) -> Vec<Family> {
         let mut imported = BTreeSet::new();
         protocol.uses.iter().for_each(|path| idents(path.stream(), &mut imported));
-        let all = [(Family::String, "String"), (Family::Vec, "Vec")].into_iter();
-        let known = all.filter(|(_, name)| !imported.contains(*name)).map(|(family, _)| family);
+        let all =
+            [(Family::String, &["String"][..]), (Family::Vec, &["Vec"]), (Family::Tuple, &["String", "Vec"])];
+        let is_known = |(_, names): &(_, &[&str])| !names.iter().any(|name| imported.contains(*name));
+        let known = all.into_iter().filter(is_known).map(|(family, _)| family);
         known.filter(|family| !mixes_names(protocol, plan, *family)).collect()
     }
 }

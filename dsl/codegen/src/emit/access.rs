@@ -466,11 +466,13 @@ impl Cx<'_> {
                 Col::Check(e) => {
                     let shared = if let PExpr::Var(s) = e { shared_var(vars, *s) } else { None };
                     let (before, with) = self.reference(vars, e, shared);
-                    quote!({ #before if *(#value) == *(#with) { #inner } })
+                    let equal = equal(value, &with, shared.is_some());
+                    quote!({ #before if #equal { #inner } })
                 }
                 Col::Same(s) => {
                     let name = slot(*s);
-                    quote!(if *(#value) == *#name { #inner })
+                    let equal = equal(value, &quote!(#name), holds_shared(vars, *s));
+                    quote!(if #equal { #inner })
                 }
                 Col::Match(pattern, slots) => {
                     let (tokens, names) = distinct(pattern);
@@ -482,7 +484,8 @@ impl Cx<'_> {
                     });
                     let same = parts.iter().zip(slots).filter(|(_, s)| !s.1).map(|(part, (s, _))| {
                         let local = slot(*s);
-                        quote!(&& *#part == *#local)
+                        let equal = equal(&quote!(#part), &quote!(#local), holds_shared(vars, *s));
+                        quote!(&& #equal)
                     });
                     let (some, none) = (quote!(::core::option::Option::Some), quote!(::core::option::Option::None));
                     quote! {
@@ -495,6 +498,11 @@ impl Cx<'_> {
             }
         })
     }
+}
+
+/// Compares two references. A shared value can be compared with the user's form of it only as the left operand.
+fn equal(value: &TokenStream, other: &TokenStream, is_other_shared: bool) -> TokenStream {
+    if is_other_shared { quote!(*(#other) == *(#value)) } else { quote!(*(#value) == *(#other)) }
 }
 
 /// Builds a key tuple from the known columns.

@@ -22,7 +22,7 @@ impl Cx<'_> {
             let known = Vec::from_iter(key.iter().map(|&c| field_ref(row, c)).enumerate());
             let rows = self.rows_by_path(table, AccessPath::Index(&indexes[0]), &known, false);
             let (values, asked) = (head.iter().map(|s| slot(*s)), (0..head.len()).map(|c| field_ref(row, c)));
-            let found = quote!(if true #(&& *#values == *(#asked))* { break #label true; });
+            let found = quote!(if true #(&& *(#asked) == *#values)* { break #label true; });
             let ops = Vec::from_iter(p.ops.iter().chain(&tail.ops).cloned());
             rows.open(self.bind_start(p, &rows.columns, self.ops(&p.vars, &ops, &rows.columns, found)))
         });

@@ -4,7 +4,7 @@
 
 use super::arith;
 use super::context::Cx;
-use super::shared::{user_clone, user_ty, user_value};
+use super::shared::{compare_stored, user_clone, user_ty, user_value};
 use crate::analysis::shared::{holds_shared, is_shared, shared_var};
 use crate::tokens::{begin, block, ident, slot, slot_span, tuple};
 use anabranch_lang::expr::{idents, may_fail};
@@ -87,11 +87,40 @@ impl Cx<'_> {
                     _ => quote_spanned!(span=> <#ty as ::core::clone::Clone>::clone(#name)),
                 }
             }
+            PExpr::Rust(rust) if let Some(stored) = self.stored_value(vars, rust, ty) => stored,
             _ if is_shared(ty) => {
                 let (value, declared) = (self.value(vars, expr), user_ty(ty.clone()));
                 quote!({ let __value: #declared = #value; <#ty as __Stored>::from_user(__value) })
             }
             _ => self.value(vars, expr),
+        }
+    }
+
+    /// The value of an expression that only selects a value of the shared type `ty`, which then needs no conversion.
+    fn stored_value(&self, vars: &[Variable], rust: &RustExpr, ty: &TokenStream) -> Option<TokenStream> {
+        let is_same = |other: &&TokenStream| other.to_string() == ty.to_string();
+        let variable = |word: &Ident| {
+            let (_, s) = rust.expr.vars.iter().zip(&rust.vars).find(|(name, _)| *word == ident(name))?;
+            shared_var(vars, *s).filter(is_same).map(|_| slot(*s))
+        };
+        let tokens = Vec::from_iter(rust.expr.tokens.stream().clone());
+        let [TokenTree::Ident(receiver), dot, TokenTree::Ident(method), TokenTree::Group(args)] = &tokens[..]
+        else {
+            return None;
+        };
+        match (&*method.to_string(), &Vec::from_iter(args.stream())[..], &rust.holes[..]) {
+            _ if !is_punct(Some(dot), '.') => None,
+            ("min" | "max", [TokenTree::Ident(other)], []) => {
+                let (a, b) = (variable(receiver)?, variable(other)?);
+                Some(quote!(<#ty as ::core::clone::Clone>::clone(::core::cmp::Ord::#method(#a, #b))))
+            }
+            ("unwrap_or_default", [], [Hole::Lookup { rel, index, key }]) if receiver == "__hole0" => {
+                self.shared_column(*rel, key.len()).filter(is_same)?;
+                let found = (self.rel(*rel).columns.len() == key.len() + 1)
+                    .then(|| self.lookup(vars, *rel, *index, key, Some(ty)))?;
+                Some(quote!((#found).unwrap_or_default()))
+            }
+            _ => None,
         }
     }
 
@@ -194,16 +223,23 @@ impl Cx<'_> {
                 // The binding may recur in this tick, and must then get the same id.
                 quote!(self.__minter.unique_again(#leaf, #number, #route, #feed))
             }
-            Hole::Lookup { rel, index, key } => self.lookup(vars, *rel, *index, key),
+            Hole::Lookup { rel, index, key } => self.lookup(vars, *rel, *index, key, None),
         }
     }
 
-    /// Generates the lookup `r[k]` in an event rule.
-    fn lookup(&self, vars: &[Variable], rel: RelIx, index: IndexIx, key: &[PExpr]) -> TokenStream {
+    /// Generates the lookup `r[k]` in an event rule. With `stored`, its only value column keeps that shared type.
+    fn lookup(
+        &self,
+        vars: &[Variable],
+        rel: RelIx,
+        index: IndexIx,
+        key: &[PExpr],
+        stored: Option<&TokenStream>,
+    ) -> TokenStream {
         let relation = self.rel(rel);
         let n = relation.key.or(relation.checked_key).expect("look-ups are keyed");
         let label = self.label();
-        let ty = self.value_ty(rel);
+        let ty = stored.cloned().unwrap_or_else(|| self.value_ty(rel));
         let mut prelude = quote!();
         let known: Vec<(usize, TokenStream)> = key
             .iter()
@@ -216,7 +252,7 @@ impl Cx<'_> {
             .collect();
         let rows = self.candidates(rel, Version::Now, index, &known);
         let values: Vec<_> = (n..relation.columns.len())
-            .map(|c| user_clone(&rows.columns[c], self.is_shared(rel, c)))
+            .map(|c| user_clone(&rows.columns[c], self.is_shared(rel, c) && stored.is_none()))
             .collect();
         let value = if let [one] = &values[..] { one.clone() } else { quote!((#(#values),*)) };
         let found = quote!(break #label Some(#value););
@@ -276,43 +312,6 @@ pub fn copies(protocol: &ir::Protocol, tokens: &TokenStream) -> TokenStream {
         protocol.params.iter().filter(|p| !is_copy(&p.ty.stream().to_string()) && consumes(tokens, &p.name));
     let names = all.map(|param| ident(&param.name));
     quote!(#(let #names = ::core::clone::Clone::clone(&#names);)*)
-}
-
-/// Rewrites each operand of `&&` and `||` that compares two variables of one shared type, so that it compares their
-/// slots and converts neither. `stored` gives the slot and the type of a shared variable.
-fn compare_stored(tokens: &TokenStream, stored: &dyn Fn(&Ident) -> Option<(Ident, String)>) -> TokenStream {
-    let mut all = Vec::from_iter(tokens.clone());
-    let is_logical = |at: usize| is_pair(&all, at, ['&', '&']) || is_pair(&all, at, ['|', '|']);
-    let mut ends = Vec::from_iter((0..all.len()).filter(|at| is_logical(*at)));
-    // A pattern or a closure may bind a variable's name again.
-    let is_bar =
-        |at: usize| is_punct(all.get(at), '|') && !is_logical(at) && !is_logical(at.saturating_sub(1));
-    if (0..all.len()).any(|at| is_word(all.get(at), "let") || is_bar(at)) {
-        return tokens.clone();
-    }
-    ends.push(all.len());
-    let mut start = 0;
-    for end in ends {
-        match all.get_mut(start..end) {
-            Some([TokenTree::Group(group)]) if group.delimiter() == Delimiter::Parenthesis => {
-                let mut inner = Group::new(Delimiter::Parenthesis, compare_stored(&group.stream(), stored));
-                inner.set_span(group.span());
-                *group = inner;
-            }
-            Some([TokenTree::Ident(a), signs @ .., TokenTree::Ident(b)]) => {
-                let operator = String::from_iter(signs.iter().map(ToString::to_string));
-                if ["<", "<=", ">", ">=", "==", "!="].contains(&operator.as_str())
-                    && let (Some((left, left_ty)), Some((right, right_ty))) = (stored(a), stored(b))
-                    && left_ty == right_ty
-                {
-                    (*a, *b) = (left, right);
-                }
-            }
-            _ => {}
-        }
-        start = end + 2;
-    }
-    all.into_iter().collect()
 }
 
 /// Whether the tokens after a variable call a method that takes `&self` by convention, on the variable or on one of its

@@ -1,4 +1,4 @@
-//! How a node stores the columns that are declared `String` or `Vec`.
+//! How a node stores the columns that are declared `String` or `Vec`, or as tuples that contain these.
 //!
 //! A row is cloned several times as it is joined, indexed and sent. These types clone without allocation. Each has the
 //! encoding, the order, the stable hash and the schema of the declared type, so nothing outside the node can tell them
@@ -6,11 +6,13 @@
 
 mod list;
 mod text;
+mod tuple;
 
 use crate::data::Data;
 pub use list::List;
 use std::borrow::Cow;
 pub use text::Text;
+pub use tuple::Tuple;
 
 /// The type that stores a column of type `T`.
 pub type Shared<T> = <T as Share>::Stored;

@@ -44,7 +44,13 @@ pub(super) fn secret() -> u64 {
 /// factor of 0 or `u64::MAX` would make the result independent of the other.
 #[inline(always)]
 pub(super) fn mix(word: u64, secret: u64) -> u64 {
-    let product = u128::from(word ^ secret.rotate_left(32)) * u128::from(secret);
+    fold(word ^ secret.rotate_left(32), secret)
+}
+
+/// Both halves of a product, combined.
+#[inline(always)]
+fn fold(a: u64, b: u64) -> u64 {
+    let product = u128::from(a) * u128::from(b);
     product as u64 ^ (product >> 64) as u64
 }
 
@@ -67,8 +73,19 @@ pub fn hash_by<W: Words>(key: &(impl Hash + ?Sized)) -> u64 {
 #[inline(never)]
 fn hash_bytes(bytes: &[u8]) -> u64 {
     let (secret, length) = (secret(), (bytes.len() as u64) << 56);
-    let words = bytes.as_chunks::<8>().0.iter();
-    let whole = words.fold(length, |hash, word| mix(hash ^ u64::from_le_bytes(*word), secret));
+    let (blocks, words) = bytes.as_chunks::<8>().0.as_chunks::<4>();
+    let next = |hash: u64, word: &[u8; 8]| mix(hash ^ u64::from_le_bytes(*word), secret);
+    let mut start = length;
+    if !blocks.is_empty() {
+        // Two independent chains, whose multiplications overlap. Each takes two words at once.
+        let pair = |hash: u64, a: &[u8; 8], b: &[u8; 8]| {
+            fold(hash ^ u64::from_le_bytes(*a), secret ^ u64::from_le_bytes(*b))
+        };
+        let seeds = (mix(length, secret), mix(!length, secret));
+        let (x, y) = blocks.iter().fold(seeds, |(x, y), [a, b, c, d]| (pair(x, a, b), pair(y, c, d)));
+        start = mix(x, secret) ^ y;
+    }
+    let whole = words.iter().fold(start, next);
     mix(whole ^ crate::wire::last_word(bytes), secret)
 }
 

@@ -31,15 +31,16 @@ impl<T: Data + Sync> Stored for List<T> {
     }
 }
 
-impl<T: Data + Sync> PartialEq<Vec<T>> for List<T> {
-    fn eq(&self, other: &Vec<T>) -> bool {
-        *self.view() == *other
+impl<T: Data + Sync> List<T> {
+    /// As [`slice::starts_with`], without a conversion.
+    pub fn starts_with(&self, prefix: &List<T>) -> bool {
+        self.view().starts_with(&prefix.view())
     }
 }
 
-impl<T: Data + Sync> PartialEq<List<T>> for Vec<T> {
-    fn eq(&self, other: &List<T>) -> bool {
-        other == self
+impl<T: Data + Sync> PartialEq<Vec<T>> for List<T> {
+    fn eq(&self, other: &Vec<T>) -> bool {
+        *self.view() == *other
     }
 }
 

@@ -3,7 +3,7 @@
 use super::Stored;
 use crate::data::{Bytes, Data, Schema, StableHasher};
 use crate::value::Value;
-use crate::wire::{Reader, WireError};
+use crate::wire::{Reader, WireError, put_varint};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,6 +17,9 @@ const MARK: u64 = 1 << 63;
 /// Clear in every word of ASCII text.
 const NOT_ASCII: u64 = 0x8080_8080_8080_8080;
 
+/// Up to this length, copying a string costs less than the cache miss for a second allocation.
+const MEDIUM: usize = 256;
+
 /// An immutable string. Every string of up to 23 bytes is inline, and clones of longer ones share memory.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Text(Repr);
@@ -25,8 +28,33 @@ pub struct Text(Repr);
 enum Repr {
     /// The bytes in little-endian words, padded with zeros. The last byte holds the length.
     Inline(u64, u64, NonZeroU64),
+    Shared(Heap),
+}
+
+#[derive(Clone, Eq)]
+enum Heap {
+    /// Up to [`MEDIUM`] bytes, as keys have.
+    Medium(Arc<str>),
     /// A `String`, so that expressions can borrow it.
-    Shared(Arc<String>),
+    Long(Arc<String>),
+}
+
+impl Heap {
+    #[inline(always)]
+    fn as_str(&self) -> &str {
+        match self {
+            Heap::Medium(text) => text,
+            Heap::Long(text) => text,
+        }
+    }
+}
+
+impl PartialEq for Heap {
+    #[inline]
+    fn eq(&self, other: &Heap) -> bool {
+        let (own, other) = (self.as_str(), other.as_str());
+        std::ptr::eq(own, other) || own == other
+    }
 }
 
 impl Stored for Text {
@@ -34,7 +62,11 @@ impl Stored for Text {
 
     #[inline]
     fn from_user(text: String) -> Text {
-        if text.len() <= INLINE { Text::of_str(&text) } else { Text(Repr::Shared(Arc::new(text))) }
+        if text.len() <= MEDIUM {
+            Text::of_str(&text)
+        } else {
+            Text(Repr::Shared(Heap::Long(Arc::new(text))))
+        }
     }
     #[inline]
     fn copy_of(text: &String) -> Text {
@@ -42,7 +74,8 @@ impl Stored for Text {
     }
     fn view(&self) -> Cow<'_, String> {
         match &self.0 {
-            Repr::Shared(text) => Cow::Borrowed(text),
+            Repr::Shared(Heap::Long(text)) => Cow::Borrowed(text),
+            Repr::Shared(Heap::Medium(text)) => Cow::Owned(String::from(&**text)),
             Repr::Inline(..) => {
                 Cow::Owned(String::from_utf8(self.with_bytes(<[u8]>::to_vec)).expect("it is UTF-8"))
             }
@@ -51,11 +84,19 @@ impl Stored for Text {
 }
 
 impl Text {
+    /// As [`str::starts_with`], without a conversion.
+    pub fn starts_with(&self, prefix: &Text) -> bool {
+        self.with_bytes(|own| prefix.with_bytes(|prefix| own.starts_with(prefix)))
+    }
+
     fn of_str(text: &str) -> Text {
-        if text.len() > INLINE {
-            return Text(Repr::Shared(Arc::new(text.to_owned())));
+        match text.len() {
+            ..=INLINE => {
+                Text::inline(Bytes::copy_from_slice(text.as_bytes()).in_place().expect("it is short"))
+            }
+            length if length <= MEDIUM => Text(Repr::Shared(Heap::Medium(text.into()))),
+            _ => Text(Repr::Shared(Heap::Long(Arc::new(text.to_owned())))),
         }
-        Text::inline(Bytes::copy_from_slice(text.as_bytes()).in_place().expect("it is short"))
     }
 
     /// From the inline buffer of a [`Bytes`] that holds UTF-8.
@@ -68,7 +109,7 @@ impl Text {
     #[inline(always)]
     fn with_bytes<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
         match &self.0 {
-            Repr::Shared(text) => read(text.as_bytes()),
+            Repr::Shared(text) => read(text.as_str().as_bytes()),
             Repr::Inline(a, b, c) => {
                 read(&[*a, *b, c.get()].map(u64::to_le_bytes).as_flattened()[..length(*c)])
             }
@@ -103,12 +144,6 @@ impl PartialEq<String> for Text {
     }
 }
 
-impl PartialEq<Text> for String {
-    fn eq(&self, other: &Text) -> bool {
-        other == self
-    }
-}
-
 impl PartialOrd for Text {
     #[inline]
     fn partial_cmp(&self, other: &Text) -> Option<Ordering> {
@@ -137,7 +172,7 @@ impl Hash for Text {
             // The length fits into the unused last byte.
             Repr::Inline(a, _, c) if length(*c) < 8 => state.write_u64(a | c.get()),
             Repr::Inline(a, b, c) => [*a, *b, c.get()].into_iter().for_each(|word| state.write_u64(word)),
-            Repr::Shared(text) => state.write(text.as_bytes()),
+            Repr::Shared(text) => state.write(text.as_str().as_bytes()),
         }
     }
 }
@@ -152,7 +187,10 @@ impl Data for Text {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         match &self.0 {
-            Repr::Shared(text) => text.encode(out),
+            Repr::Shared(text) => {
+                put_varint(text.as_str().len() as u64, out);
+                out.extend_from_slice(text.as_str().as_bytes());
+            }
             // A copy of constant length needs no call to `memcpy`.
             Repr::Inline(a, b, c) => {
                 let (length, c) = (length(*c), c.get());
@@ -197,7 +235,7 @@ mod tests {
 
     fn samples() -> Vec<String> {
         let ends = ["", "\0", "\0\0", "b", "é", "\u{7f}", "\u{10ffff}"];
-        (0..27).flat_map(|n| ends.map(|end| "a".repeat(n) + end)).collect()
+        (0..27).chain(MEDIUM - 3..MEDIUM + 2).flat_map(|n| ends.map(|end| "a".repeat(n) + end)).collect()
     }
 
     fn encoded(value: &impl Data) -> Vec<u8> {
@@ -235,6 +273,7 @@ mod tests {
         for (a, b) in samples().iter().flat_map(|a| samples().into_iter().map(move |b| (a, b))) {
             let (x, y) = (Text::copy_of(a), Text::copy_of(&b));
             assert_eq!((x.cmp(&y), x == y), (a.cmp(&b), *a == b), "{a:?} {b:?}");
+            assert_eq!(x.starts_with(&y), a.starts_with(&b), "{a:?} {b:?}");
         }
     }
 
