@@ -200,6 +200,9 @@ impl Cx<'_> {
                     None => false,
                 })
             }
+            (Kind::Set, _) if p.prefix.is_sorted() && p.place.is_none() => {
+                quote!(#storage.remove(#row).is_some())
+            }
             (Kind::Set | Kind::Map | Kind::One, _) => quote!(#storage.remove(&#key).is_some()),
             (_, Some(view)) => {
                 let sized = self.sized(view, key.clone(), quote!(__n as u64 + 1), quote!(__n as u64));

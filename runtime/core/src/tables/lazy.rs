@@ -15,6 +15,10 @@ const SLACK: usize = 16;
 pub trait Index: Default {
     /// The index of a table with more rows is built at the end of the tick.
     const LARGE: usize;
+
+    /// Finishes the work that the tick's updates have deferred.
+    #[inline(always)]
+    fn end_tick(&mut self) {}
 }
 
 impl<P, S> Index for Multi<P, S> {
@@ -83,6 +87,9 @@ impl<I: Index> LazyIndex<I> {
     /// Ends a tick. Returns whether the caller must [build](LazyIndex::build) the index.
     #[inline(always)]
     pub fn rest(&mut self) -> bool {
+        if let Some(rows) = self.rows.get_mut() {
+            rows.end_tick();
+        }
         self.unread.get() > SLACK && self.review()
     }
     #[inline(never)]

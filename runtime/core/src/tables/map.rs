@@ -202,6 +202,12 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     pub(super) fn find(&self, hash: u64, is: impl Fn(&(K, V)) -> bool) -> Option<&V> {
         Some(&self.segments[self.directory.place(hash)].find(hash, is)?.1)
     }
+    /// The stored key that equals `key`, and its value.
+    #[inline]
+    pub fn get_key_value(&self, key: &K) -> Option<&(K, V)> {
+        let hash = hash_of(key);
+        self.segments[self.directory.place(hash)].find(hash, has_key(key))
+    }
     /// Whether the key is present.
     #[inline]
     pub fn contains(&self, key: &K) -> bool {

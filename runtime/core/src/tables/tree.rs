@@ -11,30 +11,50 @@ use std::ops::Bound::{Included, Unbounded};
 /// A range is given by two predicates: `is_before` holds for a prefix of the entries, and `is_after` for a suffix. The
 /// range has the entries for which neither holds. One predicate guides the search, and the other ends the iteration.
 #[derive(Clone, Debug)]
-pub struct Tree<E>(BTreeSet<Entry<E>>);
+pub struct Tree<E> {
+    entries: BTreeSet<Entry<E>>,
+    /// The entries that were removed in this tick, and are still in `entries`. A replaced row usually inserts its entry
+    /// again, which then needs no search in the large set.
+    removed: BTreeSet<E>,
+}
+
+/// The limit on [`Tree::removed`], and so on the entries that a range skips.
+const MAX_REMOVED: usize = 1024;
 
 impl<E> Default for Tree<E> {
     fn default() -> Self {
-        Tree(BTreeSet::new())
+        Tree { entries: BTreeSet::new(), removed: BTreeSet::new() }
     }
 }
 
-impl<E> Index for Tree<E> {
+impl<E: Ord> Index for Tree<E> {
     /// An update costs several times that of a hash index, so an unread tree is dropped for longer. The limit keeps a
     /// build to tens of milliseconds, also if each comparison follows pointers.
     const LARGE: usize = if std::mem::needs_drop::<E>() { 1 << 14 } else { 1 << 17 };
+
+    #[inline]
+    fn end_tick(&mut self) {
+        while let Some(entry) = self.removed.pop_first() {
+            self.entries.remove(&Entry(entry));
+        }
+    }
 }
 
 impl<E: Ord> Tree<E> {
     /// Adds an entry.
     #[inline(never)]
     pub fn insert(&mut self, entry: E) {
-        self.0.insert(Entry(entry));
+        if !self.removed.remove(&entry) {
+            self.entries.insert(Entry(entry));
+        }
     }
-    /// Removes an entry.
+    /// Removes an entry, which must be present.
     #[inline(never)]
     pub fn remove(&mut self, entry: E) {
-        self.0.remove(&Entry(entry));
+        match self.removed.len() < MAX_REMOVED {
+            true => self.removed.insert(entry),
+            false => self.entries.remove(&Entry(entry)),
+        };
     }
     /// The entries of a range, from the least.
     pub fn ascending(
@@ -43,8 +63,10 @@ impl<E: Ord> Tree<E> {
         is_after: impl Fn(&E) -> bool,
     ) -> impl Iterator<Item = &E> {
         let start: &dyn Located<E> = &Cut(is_before);
-        let rest = self.0.range::<dyn Located<E>, _>((Included(start), Unbounded));
-        rest.map(|entry| &entry.0).take_while(move |entry| !is_after(entry))
+        let rest = self.entries.range::<dyn Located<E>, _>((Included(start), Unbounded));
+        rest.map(|entry| &entry.0)
+            .take_while(move |entry| !is_after(entry))
+            .filter(|entry| !self.removed.contains(entry))
     }
     /// The entries of a range, from the greatest.
     pub fn descending(
@@ -53,8 +75,11 @@ impl<E: Ord> Tree<E> {
         is_after: impl Fn(&E) -> bool,
     ) -> impl Iterator<Item = &E> {
         let end: &dyn Located<E> = &Cut(|entry: &E| !is_after(entry));
-        let rest = self.0.range::<dyn Located<E>, _>((Unbounded, Included(end)));
-        rest.rev().map(|entry| &entry.0).take_while(move |entry| !is_before(entry))
+        let rest = self.entries.range::<dyn Located<E>, _>((Unbounded, Included(end)));
+        rest.rev()
+            .map(|entry| &entry.0)
+            .take_while(move |entry| !is_before(entry))
+            .filter(|entry| !self.removed.contains(entry))
     }
 }
 
@@ -165,6 +190,7 @@ mod tests {
         let mut tree = Tree::default();
         (0..100_000u64).for_each(|n| tree.insert(n * 7919 % 100_000));
         (1..100_000).step_by(2).for_each(|n| tree.remove(n));
+        tree.end_tick();
         for (low, high) in [(0, 0), (0, 9), (501, 700), (99_990, 200_000), (700, 500), (200_000, 300_000)] {
             let tests = Cell::new(0);
             let counted = |result: bool| {
@@ -177,6 +203,21 @@ mod tests {
             assert!(tree.descending(is_before, is_after).eq(expected.iter().rev()));
             assert!(tests.get() <= 2 * (expected.len() + 80), "{tests:?}");
         }
+    }
+
+    #[test]
+    fn removals_show_at_once_and_can_be_undone() {
+        let (mut tree, all) = (Tree::default(), 0..3 * MAX_REMOVED);
+        all.clone().for_each(|n| tree.insert(n));
+        all.clone().filter(|n| n % 3 > 0).for_each(|n| tree.remove(n));
+        all.clone().filter(|n| n % 3 == 1).for_each(|n| tree.insert(n));
+        let expected = Vec::from_iter(all.filter(|n| n % 3 < 2));
+        for _ in 0..2 {
+            assert!(tree.ascending(|_| false, |_| false).eq(&expected));
+            assert!(tree.descending(|_| false, |_| false).eq(expected.iter().rev()));
+            tree.end_tick();
+        }
+        assert_eq!(tree.entries.len(), expected.len());
     }
 
     #[test]

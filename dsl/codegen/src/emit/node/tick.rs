@@ -201,13 +201,24 @@ impl Cx<'_> {
                         quote!(__old.#a == __row.#b)
                     });
                     listed = true;
+                    let is_numbered = n == 1 && self.is_copy(&relation.columns[0]);
+                    let is_map = indexes[0].kind == Kind::Map && indexes[0].place.is_none() && !is_numbered;
+                    let (pattern, get, reuse_key) = if is_map && !relation.ordered.is_empty() {
+                        // An ordered index keeps the entry of a replaced row, so the new row shares its key's memory.
+                        let at = (0..n).map(syn::Index::from);
+                        let reuse = quote!(#(::core::clone::Clone::clone_from(&mut __row.#at, &__key.#at);)*);
+                        (quote!((__key, __old)), quote!(get_key_value), reuse)
+                    } else {
+                        (quote!(__old), quote!(get), quote!())
+                    };
                     collect.extend(unless_empty(
                         &next,
                         quote! {
-                            for (__row, _) in &self.#next {
-                                if let Some(__old) = #storage.get(&#key)
+                            for (__row, _) in &mut self.#next {
+                                if let Some(#pattern) = #storage.#get(&#key)
                                     && !(true #(&& #same)*)
                                 {
+                                    #reuse_key
                                     self.#gone.push(#old);
                                 }
                             }
