@@ -4,6 +4,7 @@ use super::{
     ACK_BYTES, CallError, Client, HEARD, LinkError, OVERDUE, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote,
     Ticket, nanos,
 };
+use crate::data::Bytes;
 use crate::host::conn::{Fill, Sock};
 use crate::host::upgrade::NOT_TAKEN;
 use crate::link::attach;
@@ -15,6 +16,7 @@ use crate::link::points::MAX_DEPENDENCY_HEADER;
 use crate::link::stream::Accept;
 use crate::node::NodeIndex;
 use crate::wire::{Reader, WireError};
+use std::borrow::Cow;
 use std::time::Duration;
 
 impl<S: Sock> Client<S> {
@@ -162,7 +164,10 @@ impl<S: Sock> Client<S> {
                         Accept::New => {
                             let dependencies = conn.dependencies()?;
                             if let Some(payload) = remote.stream.whole(&header, payload) {
-                                let payload = payload.into_owned();
+                                let payload = match (payload, conn.own_frame()) {
+                                    (Cow::Borrowed(part), Some(frame)) => frame.slice_ref(part),
+                                    (payload, _) => payload.into_owned().into(),
+                                };
                                 self.add_dependencies(node, dependencies);
                                 self.replies(self.window_of(node as u32), &payload, now)?;
                             }
@@ -232,8 +237,8 @@ impl<S: Sock> Client<S> {
     }
 
     /// Decodes a payload of responses. Each has a number, tag, kind, length and content.
-    fn replies(&mut self, window: usize, payload: &[u8], now: Duration) -> Result<(), WireError> {
-        let mut input = Reader::new(payload);
+    fn replies(&mut self, window: usize, payload: &Bytes, now: Duration) -> Result<(), WireError> {
+        let mut input = Reader::within(payload, Some(payload));
         self.windows[window].answered_at = now;
         self.windows[window].response_bytes =
             self.windows[window].response_bytes.saturating_add(payload.len());
