@@ -98,6 +98,22 @@ impl<'a> Reader<'a> {
         self.rest = rest.get(more..).ok_or(WireError::Truncated)?;
         if n >> (7 * more) == 0 { Err(WireError::Invalid("integer: too long")) } else { Ok(n) }
     }
+    /// Like [`Reader::varint`], but faster for an integer of one byte, and slower for others.
+    #[inline(always)]
+    pub fn small_varint(&mut self) -> Result<u64, WireError> {
+        #[cold]
+        #[inline(never)]
+        fn long(bytes: &[u8]) -> Result<(u64, &[u8]), WireError> {
+            let mut input = Reader::new(bytes);
+            Ok((input.varint()?, input.rest))
+        }
+        let n;
+        (n, self.rest) = match self.rest {
+            [first, rest @ ..] if first & 1 == 0 => (u64::from(first >> 1), rest),
+            bytes => long(bytes)?,
+        };
+        Ok(n)
+    }
     /// Takes a length, and checks that at least that many bytes remain.
     #[inline(always)]
     pub fn length(&mut self) -> Result<usize, WireError> {
@@ -240,6 +256,8 @@ pub(crate) fn unzigzag(n: u64) -> i64 {
 
 /// Why bytes could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+// With a narrower tag, each `Result` packs its value into the tag's register, and decoding is spent on shifts and masks.
+#[repr(usize)]
 pub enum WireError {
     /// The input ends within a value.
     #[error("the input ends within a value")]
@@ -268,9 +286,11 @@ mod tests {
                     put_varint(n, &mut out);
                     assert_eq!(out.len(), varint_len(n), "{n:x}");
                     out.extend(vec![0xaa; tail]);
-                    let mut reader = Reader::new(&out);
-                    assert_eq!(reader.varint(), Ok(n), "{n:x}");
-                    assert_eq!(reader.rest().len(), tail);
+                    for read in [Reader::varint, Reader::small_varint] {
+                        let mut reader = Reader::new(&out);
+                        assert_eq!(read(&mut reader), Ok(n), "{n:x}");
+                        assert_eq!(reader.rest().len(), tail);
+                    }
                 }
             }
         }

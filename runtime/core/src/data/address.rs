@@ -28,7 +28,7 @@ impl<A: Address> Data for A {
     }
     #[inline]
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {
-        let index = u32::try_from(input.varint()?).map_err(|_| WireError::Invalid(A::NAME))?;
+        let index = u32::try_from(input.small_varint()?).map_err(|_| WireError::Invalid(A::NAME))?;
         Ok(A::from_index(index))
     }
     fn schema() -> Schema {

@@ -47,6 +47,11 @@ impl<S: Clone, V: Clone> Part for Pairs<S, V> {
     }
 }
 
+#[inline(always)]
+fn take_all<P: Part>(part: &mut P) -> Option<P> {
+    (!part.is_nothing()).then(|| std::mem::take(part))
+}
+
 /// The rows of all tables under one key: a tuple of [`Part`]s.
 pub trait Parts: Default + Clone {
     /// Whether all parts are empty.
@@ -145,16 +150,17 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
         self.keys[N] += u32::from(part.is_nothing());
         (part, &mut self.rows[N])
     }
-    /// Applies the removal `take` to a part, and frees the entry if it becomes empty.
+    /// Applies the removal `take` to a part, and frees the entry if it becomes empty. `take` returns `None` if it
+    /// removes nothing.
     #[inline(always)]
-    fn take<const N: usize, R>(&mut self, key: &K, take: impl FnOnce(&mut E::Part) -> R) -> Option<R>
+    fn take<const N: usize, R>(&mut self, key: &K, take: impl FnOnce(&mut E::Part) -> Option<R>) -> Option<R>
     where
         E: Has<N>,
     {
         let at = self.spot::<N>(key)?;
         let entry = self.slots.entry_mut(at);
-        let part = Some(Has::<N>::part_mut(entry)).filter(|part| !part.is_nothing())?;
-        let taken = take(part);
+        let part = Has::<N>::part_mut(entry);
+        let taken = take(part)?;
         if part.is_nothing() {
             self.keys[N] -= 1;
             if entry.is_nothing() {
@@ -303,7 +309,7 @@ impl<'a, K: Hash + Eq + Clone, V: Clone + 'a, E: Has<N, Part = Option<V>>, const
     /// See [`Map::remove`].
     #[inline(always)]
     pub fn remove(self, key: &K) -> Option<V> {
-        self.0.take::<N, _>(key, Option::take)?
+        self.0.take::<N, _>(key, Option::take)
     }
 }
 
@@ -364,14 +370,14 @@ impl<K: Hash + Eq + Clone, S: Hash + Eq + Clone, E: Has<N, Part = Group<S>>, con
     /// See [`Multi::remove_sized`](super::Multi::remove_sized).
     #[inline(always)]
     pub fn remove_sized(self, key: &K, row: &S) -> Option<usize> {
-        let left = self.0.take::<N, _>(key, |group| group.remove(row).then(|| group.len()))??;
+        let left = self.0.take::<N, _>(key, |group| group.remove(row).then(|| group.len()))?;
         self.0.rows[N] -= 1;
         Some(left)
     }
     /// See [`Multi::remove_group`](super::Multi::remove_group).
     #[inline(always)]
     pub fn remove_group(self, key: &K) -> Group<S> {
-        let group: Group<S> = self.0.take::<N, _>(key, std::mem::take).unwrap_or_default();
+        let group: Group<S> = self.0.take::<N, _>(key, take_all).unwrap_or_default();
         self.0.rows[N] -= group.len();
         group
     }
@@ -430,21 +436,21 @@ impl<K: Hash + Eq + Clone, T: Integer, E: Has<N, Part = RangeSet<T>>, const N: u
     /// See [`Ranges::remove`](super::Ranges::remove).
     #[inline(always)]
     pub fn remove(self, key: &K, row: &(T,)) -> bool {
-        let was_there = self.0.take::<N, _>(key, |set| set.remove(row.0)).unwrap_or(false);
+        let was_there = self.0.take::<N, _>(key, |set| set.remove(row.0).then_some(())).is_some();
         self.0.rows[N] -= usize::from(was_there);
         was_there
     }
     /// See [`Ranges::remove_sized`](super::Ranges::remove_sized).
     #[inline(always)]
     pub fn remove_sized(self, key: &K, row: &(T,)) -> Option<usize> {
-        let left = self.0.take::<N, _>(key, |set| set.remove(row.0).then(|| set.len()))??;
+        let left = self.0.take::<N, _>(key, |set| set.remove(row.0).then(|| set.len()))?;
         self.0.rows[N] -= 1;
         Some(left)
     }
     /// See [`Ranges::remove_group`](super::Ranges::remove_group).
     #[inline(always)]
     pub fn remove_group(self, key: &K) -> RangeSet<T> {
-        let set: RangeSet<T> = self.0.take::<N, _>(key, std::mem::take).unwrap_or_default();
+        let set: RangeSet<T> = self.0.take::<N, _>(key, take_all).unwrap_or_default();
         self.0.rows[N] -= set.len();
         set
     }
@@ -566,7 +572,7 @@ impl<
     /// See [`Map::remove`].
     #[inline(always)]
     pub fn remove<P: Splits<K, S>>(self, key: &P) -> Option<V> {
-        let old = self.0.take::<N, _>(&key.head(), |pairs| pairs.remove(&key.tail()))??;
+        let old = self.0.take::<N, _>(&key.head(), |pairs| pairs.remove(&key.tail()))?;
         self.0.rows[N] -= 1;
         Some(old)
     }

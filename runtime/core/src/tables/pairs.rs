@@ -14,7 +14,7 @@ const FEW: usize = 12;
 pub enum Pairs<S, V> {
     /// A few, in no order.
     Few(Vec<(S, V)>),
-    /// Many.
+    /// More, or what is left of more. The map is not empty.
     Many(Box<Map<S, V>>),
 }
 
@@ -36,7 +36,7 @@ impl<S, V> Pairs<S, V> {
     /// Whether there are none.
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        matches!(self, Pairs::Few(rows) if rows.is_empty())
     }
     /// All rows, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&S, &V)> {
@@ -55,28 +55,20 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
     pub fn get(&self, key: &S) -> Option<&V> {
         match self {
             Pairs::Few(rows) => rows.iter().find(|row| row.0 == *key).map(|row| &row.1),
-            Pairs::Many(rows) => rows.get(key),
+            Pairs::Many(rows) => Self::get_among_many(rows, key),
         }
     }
     /// Inserts the result of `make` if the key is absent. Otherwise returns the existing value.
     #[inline(always)]
     pub fn try_insert_with(&mut self, key: S, make: impl FnOnce() -> V) -> Option<&V> {
-        if let Pairs::Few(rows) = self
-            && rows.len() >= FEW
-            && !rows.iter().any(|row| row.0 == key)
-        {
-            self.spread();
+        if self.get(&key).is_some() {
+            return self.get(&key);
         }
         match self {
-            Pairs::Few(rows) => match rows.iter().position(|row| row.0 == key) {
-                Some(at) => Some(&rows[at].1),
-                None => {
-                    rows.push((key, make()));
-                    None
-                }
-            },
-            Pairs::Many(rows) => rows.try_insert_with(key, make),
+            Pairs::Few(rows) if rows.len() < FEW => rows.push((key, make())),
+            _ => self.insert_among_many(key, make()),
         }
+        None
     }
     /// Inserts a value, and returns the previous one.
     #[inline(always)]
@@ -100,18 +92,37 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
                 let at = rows.iter().position(|row| row.0 == *key)?;
                 Some(rows.swap_remove(at).1)
             }
-            Pairs::Many(rows) => rows.remove(key),
+            Pairs::Many(_) => self.remove_among_many(key),
         }
     }
-    #[cold]
-    fn spread(&mut self) {
-        if let Pairs::Few(rows) = self {
-            let mut many = Map::default();
-            rows.drain(..).for_each(|(s, v)| {
-                many.insert(s, v);
-            });
-            *self = Pairs::Many(Box::new(many));
+
+    // Inlined, the code for a map would take the registers of the usual path.
+
+    #[inline(never)]
+    fn get_among_many<'a>(rows: &'a Map<S, V>, key: &S) -> Option<&'a V> {
+        rows.get(key)
+    }
+    #[inline(never)]
+    fn insert_among_many(&mut self, key: S, value: V) {
+        let mut many = match std::mem::take(self) {
+            Pairs::Many(rows) => rows,
+            Pairs::Few(rows) => {
+                let mut many = Box::<Map<S, V>>::default();
+                rows.into_iter().for_each(|(key, value)| _ = many.insert(key, value));
+                many
+            }
+        };
+        many.insert(key, value);
+        *self = Pairs::Many(many);
+    }
+    #[inline(never)]
+    fn remove_among_many(&mut self, key: &S) -> Option<V> {
+        let Pairs::Many(rows) = self else { return None };
+        let value = rows.remove(key);
+        if rows.is_empty() {
+            *self = Pairs::default();
         }
+        value
     }
 }
 

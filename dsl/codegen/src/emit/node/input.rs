@@ -105,7 +105,7 @@ impl Cx<'_> {
                 let __all = (|| -> ::core::result::Result<(), __core::wire::WireError> {
                     let (__input, __given) = (&mut ::core::clone::Clone::clone(&*__input), &mut *__input);
                     while !__input.is_empty() {
-                        match __input.varint()? {
+                        match __input.small_varint()? {
                             #arms
                             #skipped
                             __tag => return Err(__core::wire::WireError::UnknownTag(u16::try_from(__tag).unwrap_or(u16::MAX))),

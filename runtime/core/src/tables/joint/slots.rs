@@ -30,6 +30,9 @@ pub struct Slots<K, E> {
     /// A cell never points to a free slot whose stale key maps to that cell.
     cells: Vec<Cell<u32>>,
     many: bool,
+    /// The slot that was last found or allocated, unless it has been freed. An insertion usually follows a lookup or
+    /// an insertion of the same key.
+    last: Cell<u32>,
 }
 
 /// Maps keys to slot numbers. To save memory, a wide key is indexed by its hash, unless another key has the same hash.
@@ -90,6 +93,7 @@ impl<K, E> Default for Slots<K, E> {
             free: VecDeque::new(),
             cells: vec![Cell::new(NONE); LEAST],
             many: false,
+            last: Cell::new(NONE),
         }
     }
 }
@@ -126,6 +130,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
         let cell = self.cell(key);
         let at = cell.get() as usize;
         if self.slots.get(at).is_some_and(|slot| slot.key == *key) {
+            self.last.set(at as u32);
             return Some(at);
         }
         if self.index.is_empty() { None } else { self.look_up(key, cell) }
@@ -141,15 +146,20 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
     /// The slot of a key, which is allocated if the key is absent.
     #[inline(always)]
     pub fn make(&mut self, key: K) -> usize {
-        let at = self.cell(&key).get() as usize;
-        match self.slots.get(at) {
-            Some(slot) if slot.key == key => at,
-            _ => self.open(key),
+        let last = self.last.get() as usize;
+        if self.slots.get(last).is_some_and(|slot| slot.key == key) {
+            return last;
         }
+        let at = self.open(key);
+        self.last.set(at as u32);
+        at
     }
     #[inline]
     fn open(&mut self, key: K) -> usize {
         let cell = &self.cells[self.place(&key)];
+        if self.slots.get(cell.get() as usize).is_some_and(|slot| slot.key == key) {
+            return cell.get() as usize;
+        }
         if cell.get() == NONE
             && !self.many
             && self.index.is_empty()
@@ -238,6 +248,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
             self.index.remove(key);
         }
         self.free.push_back(at as u32);
+        self.last.set(NONE);
         if self.slots.len() > FEW && self.index.is_empty() {
             *self = Slots::default();
         }

@@ -199,6 +199,9 @@ impl<R: Hash + Eq + Clone> Line<R> {
     }
     #[inline]
     fn pass_gaps(&mut self) {
+        if self.held == 0 {
+            self.head = self.places.len();
+        }
         while let Some(place) = self.places.get(self.head)
             && place.row.is_none()
         {
