@@ -1,5 +1,6 @@
 //! A model-checking session: searches many request lists, first in the requested scope and then in wider ones.
 
+use super::keys::Keys;
 use super::outcome::{Exploration, Outcome, Searched, Searches, WiderScope};
 use super::search::search;
 use super::{Bound, Options, Settings, Verdict};
@@ -7,11 +8,11 @@ use crate::engine::{Panic, catch_quietly};
 use crate::model::coverage::{texts_of, unfired_rules};
 use crate::model::local::SEEDS;
 use crate::model::retries::outlast_clients;
-use crate::model::{Scope, SetupError, System, World, flow};
+use crate::model::{Scope, SetupError, System, World};
 use crate::workload::enumerate::Enumeration;
 use crate::workload::explicit::{check_addresses, placed, print_requests};
 use crate::workload::{Call, Constants, Request, parse_requests};
-use anabranch_lang::ir::{self, RoleId};
+use anabranch_lang::ir;
 
 /// The bound on the states of each wider scope.
 const WIDER_STATES: usize = 100_000;
@@ -49,7 +50,10 @@ impl Settings {
         lists: &Enumeration<'_>,
         system: &System,
     ) -> Result<(Searches, Vec<WiderScope>), SetupError> {
-        let (first, mut tried) = (self.searches(lists, system)?, Vec::<WiderScope>::new());
+        // The key reduction does not hold if a client may retry while messages are in flight.
+        let keys =
+            &self.keys.filter(|_| self.repeats <= 1).map(|find| find(&system.protocol)).unwrap_or_default();
+        let (first, mut tried) = (self.searches(lists, system, keys)?, Vec::<WiderScope>::new());
         let is_violated = |searches: &Searches| searches.find(Verdict::Violation).is_some();
         let Some((crashes, together)) = self.wider.filter(|_| !is_violated(&first) && !first.is_stopped())
         else {
@@ -66,7 +70,7 @@ impl Settings {
             }
             let max_states = self.max_states.min(WIDER_STATES);
             let searches =
-                Settings { crashes, together, max_states, ..self.clone() }.searches(lists, system)?;
+                Settings { crashes, together, max_states, ..self.clone() }.searches(lists, system, keys)?;
             if is_violated(&searches) {
                 return Ok((
                     searches,
@@ -82,7 +86,12 @@ impl Settings {
 
     /// Searches the request lists up to the first violation. If rules read the clock, searches each list again with
     /// pauses longer than any duration in the rules.
-    fn searches(&self, lists: &Enumeration<'_>, system: &System) -> Result<Searches, SetupError> {
+    fn searches(
+        &self,
+        lists: &Enumeration<'_>,
+        system: &System,
+        keys: &Keys,
+    ) -> Result<Searches, SetupError> {
         let (kinds, mut constants) = (lists.requests, Constants::of(&system.protocol));
         constants.set(&system.params);
         let (mut done, mut known) = (Searches::default(), Vec::new());
@@ -95,7 +104,7 @@ impl Settings {
                 constants.pauses().into_iter().flat_map(|pause| scripts.iter().map(move |s| (pause, s)))
             {
                 let most = if number == 0 { self.max_states } else { left };
-                let mut searched = self.search(system, kinds, clients, pause, most)?;
+                let mut searched = self.search(system, keys, kinds, clients, pause, most)?;
                 let states = searched.report.states + SEARCH;
                 if number == 0 {
                     done.first += 1;
@@ -108,6 +117,7 @@ impl Settings {
                 if searched.report.verdict() == Verdict::Violation && self.crashes > 0 {
                     let plain = Settings { crashes: 0, ..self.clone() }.search(
                         system,
+                        keys,
                         kinds,
                         clients,
                         pause,
@@ -130,6 +140,7 @@ impl Settings {
     fn search(
         &self,
         system: &System,
+        keys: &Keys,
         kinds: &[Request],
         clients: &[Vec<Call>],
         pause: u64,
@@ -159,7 +170,7 @@ impl Settings {
         if system.protocol.relations.iter().any(|r| r.call == Some(ir::Call::Made)) {
             notes += "each call fails or returns one of two results, which differ in every column; no other results are tried\n";
         }
-        if (0..system.protocol.roles.len() as u32).any(|role| flow::seeded(&system.protocol, RoleId(role))) {
+        if system.analyses().seeded.contains(&true) {
             scope.seeds = SEEDS;
             notes += &format!(
                 "`random()`, `choose` and `index()` are tried with {SEEDS} seeds in each tick, and no others\n"
@@ -167,11 +178,7 @@ impl Settings {
         }
         let mut world = World::new(system.clone(), scope)?;
         let options = Options {
-            keys: self
-                .keys
-                .filter(|_| world.scope.early_repeats == 0)
-                .map(|find| find(&world.system.protocol))
-                .unwrap_or_default(),
+            keys: keys.clone(),
             max_states,
             max_seconds: self.max_seconds,
             seen: self.seen.clone(),

@@ -11,15 +11,64 @@ use anabranch_lang::ir::*;
 use proc_macro2::TokenStream;
 use std::collections::BTreeSet;
 
-/// The relations of a role that may change or have events, and the rules that may fire, in a tick with an event of
-/// `from` or in the deferred ticks after it.
-pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelId>, BTreeSet<RuleId>) {
+/// The results of the analyses that every search needs. The searches of one protocol share them.
+pub(crate) struct Analyses {
+    /// For each role, the inputs whose ticks may generate ids.
+    pub minting: Vec<BTreeSet<RelId>>,
+    pub generated_into: Vec<BTreeSet<RelId>>,
+    pub seeded: Vec<bool>,
+    /// For each role, whether its rules call `random()`.
+    pub calls_random: Vec<bool>,
+    /// For each role, whether a tick with only `start` may have an effect.
+    pub starting: Vec<bool>,
+    /// For each role, whether it reads `start`.
+    pub alone: Vec<bool>,
+    /// For each role and timer, the relations that must be non-empty for the timer to have rows from the first tick on.
+    pub timers: Vec<Vec<Vec<RelId>>>,
+    /// For each role: the root of its family, if neither the protocol nor clients distinguish its instances.
+    pub symmetric: Vec<Option<u16>>,
+    /// Whether ids may be renamed.
+    pub has_opaque_ids: bool,
+    /// See [`compares_random_values`].
+    pub compares_random_values: bool,
+}
+
+impl Analyses {
+    pub fn of(p: &Protocol) -> Analyses {
+        let roles = || (0..p.roles.len() as u32).map(RoleId);
+        let asked = |root: u16| {
+            let mut requests = p.relations.iter().filter(|r| matches!(r.kind, RelationKind::Request(_)));
+            requests.any(|r| r.role.is_some_and(|role| p.family(role).0 as u16 == root))
+        };
+        let roots = roles().map(|role| p.family(role).0 as u16);
+        Analyses {
+            minting: roles().map(|r| minting(p, r)).collect(),
+            generated_into: roles().map(|r| generated_into(p, r)).collect(),
+            seeded: roles().map(|r| seeded(p, r)).collect(),
+            calls_random: roles().map(|r| calls_random(p, r)).collect(),
+            starting: roles().map(|r| reads_start(p, r) || has_standing_rules(p, r)).collect(),
+            alone: roles().map(|r| reads_start(p, r)).collect(),
+            timers: roles().map(|r| timers(p, r)).collect(),
+            symmetric: roots.map(|root| (!asked(root) && interchangeable(p, root)).then_some(root)).collect(),
+            has_opaque_ids: ids_are_opaque(p),
+            compares_random_values: compares_random_values(p),
+        }
+    }
+}
+
+/// The rules of a role that may fire in a tick with an event of `from`, or in the deferred ticks after it. `summaries`
+/// has all rules of the role.
+fn reached(
+    p: &Protocol,
+    role: RoleId,
+    summaries: &[(RuleId, &Rule, Summary<'_>)],
+    from: RelId,
+) -> BTreeSet<RuleId> {
     let mut changed = BTreeSet::from([from]);
     let mut rules = BTreeSet::new();
-    let summaries = Vec::from_iter(p.rules_of(role).map(|(id, rule)| (id, rule, Summary::of(p, rule))));
     loop {
         let before = (changed.len(), rules.len());
-        for (id, rule, summary) in &summaries {
+        for (id, rule, summary) in summaries {
             let event_driven = summary.driving_event.is_some();
             // A change to a looked-up relation triggers a rule without a driving event, and any rule that has
             // `new (..)`.
@@ -44,7 +93,7 @@ pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelI
             }
         }
         if before == (changed.len(), rules.len()) {
-            return (changed, rules);
+            return rules;
         }
     }
 }
@@ -67,14 +116,13 @@ pub(crate) fn minting(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
         );
         input && relation.role == Some(role)
     });
-    inputs
-        .filter(|r| {
-            reached(p, role, *r)
-                .1
-                .iter()
-                .any(|id| Summary::of(p, &p.rules[id.index()]).generates.id.is_some())
-        })
-        .collect()
+    let summaries = Vec::from_iter(p.rules_of(role).map(|(id, rule)| (id, rule, Summary::of(p, rule))));
+    let generating = summaries.iter().filter(|(.., summary)| summary.generates.id.is_some());
+    let generating = BTreeSet::from_iter(generating.map(|(id, ..)| *id));
+    let mints = |input: &RelId| {
+        !generating.is_empty() && !reached(p, role, &summaries, *input).is_disjoint(&generating)
+    };
+    inputs.filter(mints).collect()
 }
 
 /// Whether a role's ticks depend on their seed.

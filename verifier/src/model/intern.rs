@@ -80,8 +80,8 @@ impl Facts {
             numbers: vec![FxHashMap::default(); system.protocol.relations.len()],
             cut: Vec::new(),
             atoms: Interner::default(),
-            symmetric: system.symmetric_roles(),
-            opaque: super::flow::ids_are_opaque(&system.protocol),
+            symmetric: system.analyses().symmetric.clone(),
+            opaque: system.analyses().has_opaque_ids,
             pinned: FxHashSet::default(),
         }
     }

@@ -4,9 +4,10 @@
 //! pending timer rows, state machine contents and incarnation, and will generate the same ids. (At the end of a
 //! macro-step nothing is scheduled, so the stored rows are all that is carried over.)
 
+use super::flow::Analyses;
 use super::intern::{Facts, Interner, mix};
 use super::state::Flight;
-use super::{Message, Response, System, World, flow};
+use super::{Message, Response, System, World};
 use crate::engine::{Answer, Engine, Facts as Rows, Input, Outcome, Row};
 use crate::eval::steps;
 use crate::property::Properties;
@@ -120,20 +121,9 @@ pub(crate) struct Locals {
     all: Vec<Local>,
     steps: FxHashMap<StepInput, Rc<Step>>,
     views: Interner<Vec<u32>>,
-    /// For each role, the inputs whose ticks may generate ids.
-    minting: Vec<BTreeSet<RelId>>,
-    generated_into: Vec<BTreeSet<RelId>>,
-    seeded: Vec<bool>,
-    /// For each role, whether its rules call `random()`.
-    calls_random: Vec<bool>,
+    analyses: Rc<Analyses>,
     /// For each node, whether it calls external functions.
     calling: Vec<bool>,
-    /// For each role, whether a tick with only `start` may have an effect.
-    starting: Vec<bool>,
-    /// For each role, whether it reads `start`.
-    alone: Vec<bool>,
-    /// For each role and timer, the relations that must be non-empty for the timer to have rows from the first tick on.
-    timers: Vec<Vec<Vec<RelId>>>,
     /// The number of macro-steps that engines ran. One that leaves many rows, or interprets much Rust, counts as
     /// several.
     pub runs: usize,
@@ -143,22 +133,14 @@ pub(crate) struct Locals {
 
 impl Locals {
     pub fn new(system: &System, positions: &[NodePosition]) -> Locals {
-        let p = &system.protocol;
-        let roles = || (0..p.roles.len() as u32).map(RoleId);
         Locals {
             numbers: FxHashMap::default(),
             fresh: FxHashMap::default(),
             all: Vec::new(),
             steps: FxHashMap::default(),
             views: Interner::default(),
-            minting: roles().map(|r| flow::minting(p, r)).collect(),
-            generated_into: roles().map(|r| flow::generated_into(p, r)).collect(),
-            seeded: roles().map(|r| flow::seeded(p, r)).collect(),
-            calls_random: roles().map(|r| flow::calls_random(p, r)).collect(),
+            analyses: system.analyses().clone(),
             calling: positions.iter().map(|s| system.calls(RoleId(u32::from(s.role)))).collect(),
-            alone: roles().map(|r| flow::reads_start(p, r)).collect(),
-            starting: roles().map(|r| flow::reads_start(p, r) || flow::has_standing_rules(p, r)).collect(),
-            timers: roles().map(|r| flow::timers(p, r)).collect(),
             runs: 0,
             kept: 0,
         }
@@ -249,8 +231,8 @@ impl World {
         let unique = self.locals.all.len() as i128;
         let hidden = engine.hidden().unwrap_or_else(|| vec![Value::Int(unique)]);
         let held = |rel: &RelId| resting.get(rel).is_some_and(|rows| !rows.is_empty());
-        let due = || self.locals.timers[role].iter().any(|needs| needs.iter().all(held));
-        let starting = starting && (self.locals.starting[role] || due());
+        let due = || self.locals.analyses.timers[role].iter().any(|needs| needs.iter().all(held));
+        let starting = starting && (self.locals.analyses.starting[role] || due());
         let key = Key { node: node as u32, incarnation, starting, minted, rows, waiting: waits, hidden };
         if let Some(number) = self.locals.numbers.get(&key) {
             return *number;
@@ -283,29 +265,33 @@ impl World {
 
     /// Whether the node's first tick is pending and takes no other input, as in a role that reads `start`.
     pub(crate) fn starts_alone(&self, node: usize, local: u32) -> bool {
-        self.has_tick_due(local) && self.locals.alone[usize::from(self.positions[node].role)]
+        self.has_tick_due(local) && self.locals.analyses.alone[usize::from(self.positions[node].role)]
     }
 
     /// Whether some node's ticks depend on their seeds.
     pub(crate) fn seeded(&self) -> bool {
-        self.locals.seeded.contains(&true)
+        self.locals.analyses.seeded.contains(&true)
     }
 
     /// Whether some node generates ids.
     pub(crate) fn generates_ids(&self) -> bool {
-        self.locals.minting.iter().any(|inputs| !inputs.is_empty())
+        self.locals.analyses.minting.iter().any(|inputs| !inputs.is_empty())
     }
 
     /// How many choices there are for the seed of a node's tick.
     pub(crate) fn choices(&self, node: usize) -> u32 {
         let role = usize::from(self.positions[node].role);
-        let seeds = if self.locals.seeded[role] { self.scope.seeds.max(1) } else { 1 };
+        let seeds = if self.locals.analyses.seeded[role] { self.scope.seeds.max(1) } else { 1 };
         seeds * self.random_values(role)
     }
 
     /// The number of values to try for a role's `random()`.
     fn random_values(&self, role: usize) -> u32 {
-        if self.locals.calls_random[role] { self.scope.random_values.clamp(1, RANDOM_VALUES) } else { 1 }
+        if self.locals.analyses.calls_random[role] {
+            self.scope.random_values.clamp(1, RANDOM_VALUES)
+        } else {
+            1
+        }
     }
 
     /// The result of a macro-step, cached after the first call.
@@ -331,7 +317,7 @@ impl World {
 
         let (choice, mut order) = (given.choice % self.choices(node), given.choice / self.choices(node));
         // The seed depends on the inputs, and on how often the same inputs have generated ids before.
-        let minting = &self.locals.minting[role.index()];
+        let minting = &self.locals.analyses.minting[role.index()];
         let hash = |is_minting: bool| {
             let mut all: Vec<u64> = Vec::new();
             for fact in given.facts.iter().map(|f| self.facts.get(*f)) {
@@ -358,7 +344,7 @@ impl World {
         }
         // In a search from source, the seed modulo `RANDOM_VALUES` determines `random()` (see `tick_values::small_random`).
         let (random, random_values) =
-            (self.locals.calls_random[role.index()], self.random_values(role.index()));
+            (self.locals.analyses.calls_random[role.index()], self.random_values(role.index()));
         let only_chooses = self.scope.histories && !is_minting && !random;
         let args = |tick: usize| {
             let seed = match only_chooses {
@@ -402,7 +388,7 @@ impl World {
             watch(&input, &outcome);
             if let Some(before) = before.as_ref().filter(|_| !has_minted) {
                 let after = engine.resting();
-                has_minted = self.locals.generated_into[role.index()].iter().any(|rel| {
+                has_minted = self.locals.analyses.generated_into[role.index()].iter().any(|rel| {
                     let rows = [&outcome.facts, &after].into_iter().flat_map(|facts| facts.get(rel));
                     rows.flatten().any(|row| before.get(rel).is_none_or(|rows| !rows.contains(row)))
                         || outcome.sent.keys().any(|sent| sent.rel == *rel)

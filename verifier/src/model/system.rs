@@ -3,7 +3,7 @@
 use super::SetupError;
 use super::copies::Counted;
 use super::external::Results;
-use super::flow;
+use super::flow::Analyses;
 use super::intern::Facts;
 use crate::compiled::Compiled;
 use crate::engine::Engine;
@@ -20,11 +20,12 @@ use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
 use anabranch_core::node::{self, Env, Ids, Layout, Leaves, NodePosition, Setup, instance_of};
 use anabranch_core::value::Value;
-use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::*;
 use anabranch_lang::keys::Keys;
 use anabranch_lang::plan::{RolePlan, lower};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -55,6 +56,10 @@ pub struct System {
     pub halt_errors: Arc<std::sync::Mutex<BTreeSet<String>>>,
     /// The messages that may have several derivations in a tick, computed on demand.
     repeated: Arc<OnceLock<BTreeSet<RelId>>>,
+    /// Computed on demand, once for all searches.
+    analyses: Rc<OnceCell<Rc<Analyses>>>,
+    /// A copy of the rules without their properties, made on demand.
+    without_properties: Rc<OnceCell<Arc<Protocol>>>,
     /// The number of low bits of a route that are ignored when choosing a partition ([`IGNORED_ROUTE_BITS`]).
     pub(crate) ignored_route_bits: u32,
     /// Whether clients use alternative sessions, so that facts routed by a `Req`, or by an id generated for it, go to
@@ -165,11 +170,12 @@ impl Leaves for Thunks {
 
 /// Parses a protocol. On failure, returns the first error as one line.
 fn parse(text: &str) -> Result<Arc<Protocol>, SetupError> {
-    let parsed = anabranch_lang::parse_str(text);
-    if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
-        return Err(SetupError::Program(format!("{}: {}", error.primary.0.start().line, error.message)));
-    }
-    parsed.protocol.map(Arc::new).ok_or_else(|| SetupError::Program("no protocol".into()))
+    anabranch_lang::reparse(text).map(Arc::new).map_err(|errors| {
+        SetupError::Program(errors.first().map_or_else(
+            || "no protocol".into(),
+            |error| format!("{}: {}", error.primary.0.start().line, error.message),
+        ))
+    })
 }
 
 /// The rules of a compiled protocol, with the integers in `params` as defaults, so that `require`s use those values.
@@ -339,6 +345,8 @@ impl System {
             fired: None,
             halt_errors: Arc::default(),
             repeated,
+            analyses: Rc::default(),
+            without_properties: Rc::default(),
             ignored_route_bits: 0,
             mirrored: false,
         }
@@ -408,6 +416,8 @@ impl System {
             fired: Some(fired),
             halt_errors: Arc::default(),
             repeated,
+            analyses: Rc::default(),
+            without_properties: Rc::default(),
             ignored_route_bits: 0,
             mirrored: false,
         })
@@ -459,6 +469,10 @@ impl System {
         self
     }
 
+    pub(crate) fn analyses(&self) -> &Rc<Analyses> {
+        self.analyses.get_or_init(|| Rc::new(Analyses::of(&self.protocol)))
+    }
+
     fn repeated(&self) -> &BTreeSet<RelId> {
         self.repeated.get_or_init(|| Keys::of(&self.protocol).repeated())
     }
@@ -496,9 +510,9 @@ impl System {
 
     /// An empty set of properties.
     pub(crate) fn no_properties(&self) -> Properties {
-        let mut protocol = (*self.protocol).clone();
-        protocol.invariants.clear();
-        Properties::new(Arc::new(protocol), self.leaves.clone(), self.layout.clone(), self.params.clone())
+        let copy = || Arc::new(Protocol { invariants: Vec::new(), ..(*self.protocol).clone() });
+        let protocol = self.without_properties.get_or_init(copy).clone();
+        Properties::new(protocol, self.leaves.clone(), self.layout.clone(), self.params.clone())
     }
 
     /// The first construct that the model does not support.
@@ -632,18 +646,6 @@ impl System {
             positions.iter().enumerate().filter(|(_, t)| same(t)).map(|(i, _)| i).collect()
         };
         positions.iter().map(group).collect()
-    }
-
-    /// For each role: the root of its family, if neither the protocol nor clients distinguish its instances.
-    pub(super) fn symmetric_roles(&self) -> Vec<Option<u16>> {
-        let p = &self.protocol;
-        let family = |i: usize| p.family(RoleId(i as u32)).0 as u16;
-        let asked = |root: u16| {
-            let mut requests = p.relations.iter().filter(|r| matches!(r.kind, RelationKind::Request(_)));
-            requests.any(|r| r.role.is_some_and(|role| p.family(role).0 as u16 == root))
-        };
-        let all = (0..p.roles.len()).map(family);
-        all.map(|root| (!asked(root) && flow::interchangeable(p, root)).then_some(root)).collect()
     }
 
     /// The name of the node with this index.

@@ -17,7 +17,6 @@ use anabranch_core::machine::ErasedMachine;
 use anabranch_core::node::{Env, Layout, Leaves, Protocol, Setup};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
-use anabranch_lang::diag::Severity;
 use anabranch_lang::ir;
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -368,10 +367,8 @@ pub(super) fn rules_of(protocol: &dyn Protocol) -> Result<Arc<ir::Protocol>, Vec
     if let Some((_, rules)) = LAST.with_borrow(Clone::clone).filter(|(last, _)| *last == text) {
         return Ok(rules);
     }
-    let parsed = anabranch_lang::parse_str(text);
-    let errors = parsed.diagnostics.iter().filter(|d| d.severity == Severity::Error);
-    let errors: Vec<String> = errors.map(|d| d.message.clone()).collect();
-    let rules = Arc::new(parsed.protocol.filter(|_| errors.is_empty()).ok_or(errors)?);
+    let parsed = anabranch_lang::reparse(text);
+    let rules = Arc::new(parsed.map_err(|errors| Vec::from_iter(errors.into_iter().map(|d| d.message)))?);
     LAST.set(Some((text, rules.clone())));
     Ok(rules)
 }
