@@ -52,53 +52,51 @@ impl Template {
 /// - each request alone, with a crash and an early timer;
 /// - each request after the request whose response it needs;
 /// - every pair of requests, from one client and from two, with and without a crash.
-pub fn templates(requests: &Requests, options: &Options) -> Vec<Template> {
+///
+/// Their number is cubic in the number of requests, so they are generated on demand.
+pub fn templates(requests: &Requests, options: &Options) -> impl Iterator<Item = Template> {
     let kinds = requests.all.len();
-    let plan = |first, requests, clients, crashes| Template {
-        first,
-        requests,
-        clients,
-        crashes,
-        ..Template::alone(0)
-    };
-    let alone = |n| Template { timers: 1, ..plan([Some(n), None, None], 1, 1, 1) };
-    let mut all: Vec<Template> = (0..kinds).map(alone).collect();
+    let alone = (0..kinds).map(|n| Template { crashes: 1, timers: 1, ..Template::alone(n) });
     // A request, preceded by one whose response it needs, preceded by any request that this one may need in turn.
-    let chain = |last: usize| {
+    let chain = move |last: usize| {
         let sources = requests.sources(last).into_iter().filter(move |from| *from != last);
         sources.flat_map(move |from| (0..kinds).filter(move |x| *x != last).map(move |x| [x, from, last]))
     };
-    all.extend((0..kinds).flat_map(chain).map(|chain| plan(chain.map(Some), 3, 1, 0)));
     let pairs = kinds * kinds;
     let step = (0..).map(|i| pairs / 2 + 1 + i).find(|s| gcd(*s, pairs) == 1).unwrap_or(1);
     // Visit the pairs in a scrambled order that depends on the seed.
-    all.extend((0..4 * pairs).map(|n| {
+    let pair = move |n: usize| {
         let (round, n) = (n / pairs, (n % pairs * step + options.seed as usize) % pairs);
-        plan([Some(n / kinds), Some(n % kinds), None], 2, [1, 2][(round + n) % 2], (round / 2) as u32)
-    }));
-    all.into_iter().map(|plan| plan.fixed(options)).collect()
+        Template {
+            first: [Some(n / kinds), Some(n % kinds), None],
+            requests: 2,
+            clients: [1, 2][(round + n) % 2],
+            crashes: (round / 2) as u32,
+            ..Template::alone(0)
+        }
+    };
+    let all = alone.chain((0..kinds).flat_map(chain).map(three)).chain((0..4 * pairs).map(pair));
+    all.map(move |plan| plan.fixed(options))
+}
+
+/// Three requests of one client, without faults.
+fn three(kinds: [usize; 3]) -> Template {
+    Template { first: kinds.map(Some), requests: 3, ..Template::alone(0) }
 }
 
 /// Templates that send one kind of request to each of two partitions, then another kind, which may query both.
-pub fn across(kinds: usize, bit: u32) -> Vec<Template> {
-    let all = (0..kinds).flat_map(|twice| (0..kinds).map(move |last| [twice, twice, last]));
-    let plan = |first: [usize; 3]| Template {
-        first: first.map(Some),
-        requests: 3,
-        apart: Some(bit),
-        ..Template::alone(0)
-    };
-    all.filter(|first| first[0] != first[2]).map(plan).collect()
+pub fn across(kinds: usize, bit: u32) -> impl DoubleEndedIterator<Item = Template> {
+    let all = (0..kinds).flat_map(move |twice| (0..kinds).map(move |last| [twice, twice, last]));
+    all.filter(|first| first[0] != first[2]).map(move |first| Template { apart: Some(bit), ..three(first) })
 }
 
 /// Single-client templates that end with a request that is `unanswered` so far, after every pair of other requests.
-pub(crate) fn ending_with(kinds: usize, unanswered: &[usize]) -> Vec<Template> {
-    let before = |last: usize| {
+pub(crate) fn ending_with(kinds: usize, unanswered: Vec<usize>) -> impl DoubleEndedIterator<Item = Template> {
+    let before = move |last: usize| {
         let others = move || (0..kinds).filter(move |other| *other != last);
-        others().flat_map(move |one| others().map(move |other| [one, other, last].map(Some)))
+        others().flat_map(move |one| others().map(move |other| [one, other, last]))
     };
-    let all = unanswered.iter().flat_map(|last| before(*last));
-    all.map(|first| Template { first, requests: 3, ..Template::alone(0) }).collect()
+    unanswered.into_iter().flat_map(before).map(three)
 }
 
 /// Generates a random template.

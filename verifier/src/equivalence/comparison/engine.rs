@@ -11,11 +11,10 @@ use crate::equivalence::exhaustive::{WIDER, all_or_some, widen};
 use crate::equivalence::scopes::{
     FaultProfile, Firings, each_role, fault_profiles, layout, required_timers, sizes, timers,
 };
-use crate::equivalence::script::{Template, script, templates};
+use crate::equivalence::script::{Template, script};
 use crate::equivalence::timed::{self, Faults, Profile};
 use crate::equivalence::walk::{End, Uniform};
 use crate::equivalence::{Budget, Compared, Pair, Verdict, Worlds, progress, statistical};
-use crate::model::flow::compares_random_values;
 use crate::model::retries::outlast_clients;
 use crate::model::{Scope, SetupError};
 use crate::random::Rng;
@@ -118,11 +117,7 @@ impl<'a> Comparison<'a> {
             sizes,
             smallest,
             states,
-            order: Order::new(
-                templates(requests, options),
-                fault_profiles(base, &required, is_finite, options),
-                options,
-            ),
+            order: Order::new(requests, fault_profiles(base, &required, is_finite, options), options),
             is_finite,
             effects: Effects::of(base),
             forgetting: outlast_clients(&read(0).base, &Scope::default()),
@@ -278,7 +273,7 @@ impl<'a> Comparison<'a> {
             crashing_role: profile.crashing_role.clone(),
             quiescent_crashes: profile.quiescent_crashes,
             slow_clients: true,
-            random_values: if compares_random_values(self.base) { 2 } else { 1 },
+            random_values: if (self.read)(0).base.analyses().compares_random_values { 2 } else { 1 },
             repeats: self.options.repeats,
             early_repeats: self.options.repeats.saturating_sub(1),
             together: self.options.together.max(if meet { 2 } else { 0 }),

@@ -5,9 +5,16 @@
 //! come first, under all profiles: they have few states and reach most rules.
 
 use super::Options;
+use super::result::FIXED;
 use crate::equivalence::scopes::FaultProfile;
-use crate::equivalence::script::{Template, any, gcd};
+use crate::equivalence::script::{Template, any, gcd, templates};
 use crate::random::Rng;
+use crate::workload::Requests;
+
+/// An upper bound on the cases of a stage whose share is at most the budget, since each case costs [`FIXED`] or more.
+pub(super) fn most_cases(options: &Options) -> usize {
+    options.budget / FIXED + 1
+}
 
 /// The order in which templates and fault profiles are tried.
 pub struct Order<'w> {
@@ -36,16 +43,23 @@ pub struct Turn {
 }
 
 impl<'w> Order<'w> {
-    /// Creates the order for the given templates and fault profiles.
+    /// Creates the order for the given requests and fault profiles. It omits the templates that the budget cannot reach.
     pub fn new(
-        templates: Vec<Template>,
+        requests: &Requests,
         fault_profiles: [Vec<FaultProfile>; 2],
         options: &'w Options,
     ) -> Order<'w> {
-        let timed = fault_profiles[0].len() > 2;
+        let (timed, most) = (fault_profiles[0].len() > 2, most_cases(options));
         let first =
-            templates.iter().filter(|template| timed && template.clients == 1 && template.requests > 1);
-        Order { options, first: first.copied().collect(), templates, fault_profiles, timed }
+            templates(requests, options).filter(|template| template.clients == 1 && template.requests > 1);
+        let first = if timed { first.take(most).collect() } else { Vec::new() };
+        Order {
+            options,
+            first,
+            templates: templates(requests, options).take(most).collect(),
+            fault_profiles,
+            timed,
+        }
     }
 
     /// The fault profiles that apply to a template.

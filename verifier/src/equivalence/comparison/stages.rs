@@ -5,19 +5,19 @@
 use super::engine::Comparison;
 use super::growth;
 use super::lockstep::{Conditions, LENGTH};
-use super::order::Turn;
-use super::result::FIXED;
+use super::order::{Turn, most_cases};
+use super::result::{Checked, FIXED};
 use super::sequences;
 use crate::equivalence::scopes::timers;
 use crate::equivalence::script::{Template, across, ending_with, script, templates};
 use crate::equivalence::timed::{self, Faults};
 use crate::model::{Scope, SetupError};
 use crate::random::Rng;
-use crate::workload::Call;
 use crate::workload::call::has_placeholder;
 use crate::workload::explicit::{dealt, have_places};
 use crate::workload::script::{Between, long_script, repeated_script, respelled_script};
 use crate::workload::text::has_text;
+use crate::workload::{Call, Requests};
 use anabranch_lang::expr::idents;
 use anabranch_lang::ir::summary::mentions;
 use anabranch_lang::ir::{RelationKind, RoleId, query};
@@ -104,8 +104,11 @@ pub(super) struct Scratch {
     pub(crate) too_large_quiescent: bool,
     /// The shapes that were too large for the original, and for the new protocol.
     shapes: [Vec<Shape>; 2],
-    /// The items that remain to be tried. They are taken from the end.
-    templates: Option<Vec<Template>>,
+    /// The templates that go before those of the order, once half of the stage's budget is spent.
+    extras: Option<Box<dyn Iterator<Item = Template>>>,
+    /// The pairs of requests that two clients had not sent when the stage began.
+    pairs: Vec<Template>,
+    /// The sequences that remain to be tried. They are taken from the end.
     sequences: Vec<Vec<Call>>,
     scopes: Vec<Scope>,
     /// How often sequences have grown.
@@ -172,15 +175,14 @@ fn one_client(c: &Comparison<'_>, calls: &[Call]) -> Scope {
 }
 
 /// Templates for the pairs of requests that two clients have not sent yet.
-fn never_concurrent(c: &Comparison<'_>) -> Vec<Template> {
-    let kind = |name: &String| c.requests.all.iter().position(|request| request.name == *name);
-    let pair = |(a, b): &(String, String)| Template {
+fn never_concurrent<'c>(checked: &'c Checked, requests: &'c Requests) -> impl Iterator<Item = Template> {
+    let kind = move |name: &String| requests.all.iter().position(|request| request.name == *name);
+    checked.never_concurrent.iter().map(move |(a, b)| Template {
         first: [kind(a), kind(b), None],
         requests: 2,
         clients: 2,
         ..Template::alone(0)
-    };
-    c.checked.never_concurrent.iter().map(pair).collect()
+    })
 }
 
 /// Timed runs of short sequences, with one to three instances of each role.
@@ -234,20 +236,21 @@ fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let (options, kinds, sizes) = (c.options, c.requests.all.len(), c.sizes.len());
     // The second half of the budget starts with the requests that pairs leave unanswered, and with cases that pairs
     // cannot show.
-    if c.scratch.templates.is_none()
-        && options.requests.is_none()
-        && c.checked.cost >= c.began.midpoint(c.until)
+    if c.scratch.extras.is_none() && options.requests.is_none() && c.checked.cost >= c.began.midpoint(c.until)
     {
-        let unanswered = Vec::from_iter(
-            (0..kinds).filter(|n| c.checked.unanswered().contains(&&*c.requests.all[*n].name)),
-        );
+        let names = c.checked.unanswered();
+        let unanswered = Vec::from_iter((0..kinds).filter(|n| names.contains(&&*c.requests.all[*n].name)));
         let across =
             across(if c.is_partitioned() { kinds } else { 0 }, c.worlds.derived.system.ignored_route_bits);
-        c.scratch.templates = Some([across, ending_with(kinds, &unanswered)].concat());
+        c.scratch.extras = Some(Box::new(across.chain(ending_with(kinds, unanswered)).rev()));
     }
     let has_more = options.scripts != Some(number + 1);
-    let extra =
-        c.scratch.templates.as_mut().and_then(Vec::pop).map(|template| c.order.besides(number, template));
+    let extra = c
+        .scratch
+        .extras
+        .as_mut()
+        .and_then(|extras| extras.next())
+        .map(|template| c.order.besides(number, template));
     let Some(Turn { number, mut template, profile, rng, step }) = extra.or_else(|| c.order.turn(number))
     else {
         return Ok(has_more);
@@ -384,7 +387,7 @@ fn second_client(c: &mut Comparison<'_>) -> Vec<Scope> {
 
 /// The pairs of concurrent requests that the short sequences did not cover.
 fn remaining_pairs(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
-    let Some(template) = never_concurrent(c).into_iter().next() else { return Ok(false) };
+    let Some(template) = never_concurrent(&c.checked, c.requests).next() else { return Ok(false) };
     let clients = with_rng(c, |c, rng| c.script(template, rng));
     c.alternate_partitions();
     let fits = c.search(&c.plain_scope(&clients, 0, 0))?;
@@ -411,7 +414,7 @@ fn effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
         let mut scopes =
             Vec::from_iter((0..3 * kinds).map(|n| scope(Template::alone(n % kinds).fixed(c.options))));
         scopes.extend(c.grown.deep.iter().map(|calls| one_client(c, calls)));
-        scopes.extend(templates(c.requests, c.options).into_iter().map(scope));
+        scopes.extend(templates(c.requests, c.options).take(most_cases(c.options)).map(scope));
         scopes.truncate(c.options.scripts.unwrap_or(usize::MAX));
         c.scratch.scopes = scopes;
     }
@@ -430,11 +433,11 @@ fn next_effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupErro
 /// Timed runs of two or three concurrent clients.
 fn races(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     if number == 0 {
-        c.scratch.templates = Some(never_concurrent(c));
+        c.scratch.pairs = never_concurrent(&c.checked, c.requests).collect();
     }
     let size = number % c.sizes.len();
     c.select(&c.sizes[size].clone(), number % c.readings, false)?;
-    let first = c.scratch.templates.iter().flatten().nth(number).map_or([None; 3], |template| template.first);
+    let first = c.scratch.pairs.get(number).map_or([None; 3], |template| template.first);
     let template =
         Template { first, requests: 3, clients: if number % 3 == 2 { 2 } else { 3 }, ..Template::alone(0) };
     // Equal requests contend for one key, but only distinct ones show in which order they took effect.
