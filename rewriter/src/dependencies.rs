@@ -17,10 +17,11 @@
 //! Tables that are overwritten or deleted from give no dependency: data stored under one value of `owner(k)` would not
 //! be found under the next.
 
+use crate::analysis::walk;
 use crate::keys::{Closure, Mode, Read, Term, Using, in_words, needs_request};
 use crate::routing::over_columns;
 use anabranch_lang::ir::{Expr, Head, Protocol, RelId, RelationKind, Rule};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a column equals in every row of its relation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -70,27 +71,36 @@ impl Dependencies {
     /// Finds the dependencies of a protocol.
     pub fn of(p: &Protocol) -> Dependencies {
         let (mut known, all) = (Dependencies::default(), writers(p));
-        loop {
-            let mut changed = false;
-            for (rel, writers) in (0..).map(RelId).zip(&all) {
-                for equation in candidates(p, rel, writers, &known) {
-                    if known.has(rel, &equation) {
-                        continue;
-                    }
-                    // Induction hypothesis: the equation holds for the rows that a rule reads, which were derived
-                    // earlier.
-                    known.0.entry(rel).or_default().push(equation.clone());
-                    if writers.iter().all(|w| proves(p, rel, w, &equation, &known)) {
-                        changed = true;
-                    } else if known.0.get_mut(&rel).is_some_and(|all| all.pop().is_some() && all.is_empty()) {
-                        known.0.remove(&rel);
-                    }
+        let mut open: BTreeSet<RelId> = (0..all.len() as u32).map(RelId).collect();
+        let mut dependents = Vec::from_iter(open.iter().map(|rel| vec![*rel]));
+        for (rel, writers) in (0..).map(RelId).zip(&all) {
+            let reads = writers.iter().flat_map(|writer| match writer {
+                Writer::Rule(rule) => walk::mentions(rule),
+                Writer::Timer(timer) => walk::timer_mentions(p, *timer),
+            });
+            reads.for_each(|read| dependents[read.rel.index()].push(rel));
+        }
+        // The first equation found for a column is kept, so relations are processed in ascending rounds. A round skips
+        // the relations whose inputs have no new equations.
+        let mut next = RelId(0);
+        while let Some(rel) = open.range(next..).next().or(open.first()).copied() {
+            open.remove(&rel);
+            next = RelId(rel.0 + 1);
+            let writers = &all[rel.index()];
+            for equation in candidates(p, rel, writers, &known) {
+                if known.has(rel, &equation) {
+                    continue;
+                }
+                // Induction hypothesis: the equation holds for the rows that a rule reads, which were derived earlier.
+                known.0.entry(rel).or_default().push(equation.clone());
+                if writers.iter().all(|w| proves(p, rel, w, &equation, &known)) {
+                    open.extend(&dependents[rel.index()]);
+                } else if known.0.get_mut(&rel).is_some_and(|all| all.pop().is_some() && all.is_empty()) {
+                    known.0.remove(&rel);
                 }
             }
-            if !changed {
-                return known;
-            }
         }
+        known
     }
 
     /// A column needs at most one equation that gives a request argument, and one other equation.
