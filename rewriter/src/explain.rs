@@ -12,7 +12,7 @@ pub use table::table;
 use crate::analysis::arguments::sent_by_clients;
 use crate::plan::profile::is_skewed;
 use crate::plan::traffic::Traffic;
-use crate::plan::{Rewrite, apply_rewrite, file};
+use crate::plan::{Rewrite, Trials, apply_rewrite, file};
 use crate::routing::is_input;
 use crate::{Cut, Decoupling, Item, Justification, Naming, Refusal, carry, cohash, cuts, partial};
 use anabranch_lang::fresh::Names;
@@ -166,12 +166,12 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
         // `carry` costs less than a sequencer.
         options.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
     }
-    let (traffic, names) = (Traffic::of(p), Names::of(p));
+    let (trials, traffic, names) = (Trials::on(p), Traffic::of(p), Names::of(p));
     let mut all: Vec<(usize, Cut)> = cuts::cuts(p, &p.role(role).name).into_iter().enumerate().collect();
     all.sort_by_cached_key(|(_, cut)| Reverse(traffic.saving(cut)));
     all.truncate(CUTS_EXAMINED);
     all.sort();
-    options.extend(all.iter().filter_map(|(_, cut)| split_option(p, role, &traffic, &names, cut)));
+    options.extend(all.iter().filter_map(|(_, cut)| split_option(&trials, role, &traffic, &names, cut)));
     options.sort_by_key(|option| match option.gain {
         _ if option.partitions() => (0, Reverse(0)),
         Some(Gain::Part { relieves, .. }) => (1, Reverse(relieves)),
@@ -181,23 +181,24 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
 }
 
 fn split_option(
-    p: &Protocol,
+    trials: &Trials<'_>,
     role: RoleId,
     traffic: &Traffic<'_>,
     names: &Names,
     cut: &Cut,
 ) -> Option<RewriteOption> {
+    let p = trials.p;
     let moved: Vec<String> = cut.heads.iter().map(|h| format!("`{h}`")).collect();
     let titled = |name: &str| format!("{name}: split {} off {}", moved.join(", "), cut.role);
     let gain = |relieves: i64, after: &Protocol| Some(part(p, role, traffic, cut, relieves, after));
     let (mut refused, mut also): (Option<RewriteOption>, Vec<Item>) = (None, Vec::new());
     for decoupling in Decoupling::ALL {
         let (rewrite, title) = (Rewrite::Split(decoupling, cut.clone()), titled(decoupling.name()));
-        match apply_rewrite(p, &rewrite) {
+        match trials.apply(&rewrite) {
             Ok(done) => {
                 // `general` is an assumption, so it is proposed only where it is needed.
                 let plain = Rewrite::Split(decoupling, Cut { general: false, ..cut.clone() });
-                let needless = !decoupling.delays_responses() || apply_rewrite(p, &plain).is_ok();
+                let needless = !decoupling.delays_responses() || trials.apply(&plain).is_ok();
                 let rewrite = if needless { plain } else { rewrite };
                 let gain = gain(traffic.saving(cut), &done.protocol);
                 let verdict = Ok(done.justification);
@@ -220,7 +221,7 @@ fn split_option(
         }
     }
     // A sending rule may be able to move if its contents are first computed into an event.
-    if let Some((naming, named)) = named(p, names, cut) {
+    if let Some((naming, named)) = named(trials, names, cut) {
         let relieves = Traffic::of(&named).saving(cut);
         let rewrite = Rewrite::Split(Decoupling::Functional, cut.clone());
         if relieves > 0
@@ -235,12 +236,12 @@ fn split_option(
 }
 
 /// If a cut moves only one message or response: the naming step that gives it an event, and the resulting protocol.
-fn named(p: &Protocol, names: &Names, cut: &Cut) -> Option<(Rewrite, Protocol)> {
+fn named(trials: &Trials<'_>, names: &Names, cut: &Cut) -> Option<(Rewrite, Protocol)> {
     let [moved] = &cut.heads[..] else { return None };
     let event = names.clone().declare(&format!("{}_due", moved.head));
     let rules = moved.rule.into_iter().collect();
     let naming = Rewrite::Naming(Naming { role: cut.role.clone(), head: moved.head.clone(), rules, event });
-    let done = apply_rewrite(p, &naming).ok()?;
+    let done = trials.apply(&naming).ok()?;
     Some((naming, done.protocol))
 }
 

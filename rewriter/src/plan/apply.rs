@@ -12,6 +12,7 @@ use anabranch_lang::effects;
 use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
 use anabranch_lang::keys::{Keys, Span};
 use anabranch_lang::print::print;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -152,11 +153,30 @@ fn hoists(original: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
 
 /// Applies one rewrite. Each arithmetic error then does what it did before. A panic is refused as a bug.
 pub fn apply_rewrite(p: &Protocol, rewrite: &Rewrite) -> Outcome {
-    let apply = || {
-        let done = rewritten(&effects::pinned(p), rewrite)?;
-        Ok(Rewritten { protocol: effects::unpinned(&done.protocol), ..done })
-    };
-    caught(apply).unwrap_or_else(|panic| Err(crate::split::bug(p, &panic.to_string()).refuse(rewrite.name())))
+    Trials::on(p).apply(rewrite)
+}
+
+/// A protocol on which several rewrites are tried. Its arithmetic is [pinned](effects::pinned) once for all of them,
+/// since that takes longer than most refusals.
+pub(crate) struct Trials<'p> {
+    pub p: &'p Protocol,
+    pinned: OnceCell<Protocol>,
+}
+
+impl<'p> Trials<'p> {
+    pub fn on(p: &'p Protocol) -> Trials<'p> {
+        Trials { p, pinned: OnceCell::new() }
+    }
+
+    /// See [`apply_rewrite`].
+    pub fn apply(&self, rewrite: &Rewrite) -> Outcome {
+        let apply = || {
+            let done = rewritten(self.pinned.get_or_init(|| effects::pinned(self.p)), rewrite)?;
+            Ok(Rewritten { protocol: effects::unpinned(&done.protocol), ..done })
+        };
+        caught(apply)
+            .unwrap_or_else(|panic| Err(crate::split::bug(self.p, &panic.to_string()).refuse(rewrite.name())))
+    }
 }
 
 /// A panic of the rewriter, with its message.

@@ -22,6 +22,7 @@ pub mod search;
 pub(crate) mod tables;
 pub(crate) mod traffic;
 
+pub(crate) use apply::Trials;
 pub use apply::{Applied, Derivation, RefusedStep, apply, apply_rewrite};
 pub use file::{PlanError, parse};
 
