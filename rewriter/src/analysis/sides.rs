@@ -5,7 +5,7 @@
 //! Static relations, which never change, are on both sides.
 
 use super::violation::Violation;
-use super::walk::{self, Form, Mention, ids};
+use super::walk::{self, Form, Mention};
 use crate::cut::Cut;
 pub use anabranch_lang::ir::summary::local_head;
 use anabranch_lang::ir::{
@@ -216,25 +216,32 @@ impl<'p> Sides<'p> {
         (0..self.p.relations.len()).map(|i| RelId(i as u32)).filter(own).collect()
     }
 
-    /// The relations that must be on the same side as `rel`: those of its state machine.
-    fn bundle(&self, rel: RelId) -> Vec<RelId> {
+    /// The sides that `by_relation` has for `rel`, and for the other relations of its state machine, which must be on
+    /// the same side.
+    fn of_bundle(&self, by_relation: &[BTreeSet<Side>], rel: RelId) -> BTreeSet<Side> {
         let machine = self.p.machines.iter().find(|m| m.has(rel));
-        machine.map_or_else(|| vec![rel], |m| m.relations())
+        let bundle = machine.map_or_else(|| vec![rel], |m| m.relations());
+        bundle.iter().flat_map(|rel| &by_relation[rel.index()]).copied().collect()
     }
 
     fn owners(&mut self) {
-        let local = self.local();
+        // By relation: the sides whose rules write it, and those whose rules read it.
+        let mut written = vec![BTreeSet::<Side>::new(); self.p.relations.len()];
+        let mut read = written.clone();
+        for (id, side) in self.rules.iter().filter(|(id, _)| self.rule(**id).head != Head::Nothing) {
+            if let Some(head) = local_head(self.p, self.rule(*id)) {
+                written[head.index()].insert(*side);
+            }
+            for m in walk::mentions(self.rule(*id)) {
+                read[m.rel.index()].insert(*side);
+            }
+        }
         let mut open = Vec::new();
-        for rel in local {
+        for rel in self.local() {
             if self.statics.contains(&rel) {
                 continue;
             }
-            let bundle = self.bundle(rel);
-            let heads = self
-                .rules
-                .iter()
-                .filter(|(id, _)| local_head(self.p, self.rule(**id)).is_some_and(|h| bundle.contains(&h)));
-            let found: BTreeSet<Side> = heads.map(|(_, side)| *side).collect();
+            let found = self.of_bundle(&written, rel);
             match found.len() {
                 0 => open.push(rel),
                 1 => {
@@ -247,21 +254,12 @@ impl<'p> Sides<'p> {
         }
         // Assign timers first, since a relation that only timers read follows them.
         open.sort_by_key(|rel| !matches!(self.relation(*rel).kind, RelationKind::Timer(_)));
+        let mut timed = vec![BTreeSet::<Side>::new(); self.p.relations.len()];
+        for (timer, side) in &self.relations {
+            walk::timer_mentions(self.p, *timer).iter().for_each(|m| _ = timed[m.rel.index()].insert(*side));
+        }
         for rel in open {
-            let bundle = self.bundle(rel);
-            let mut found = BTreeSet::new();
-            for (id, side) in &self.rules {
-                let rule = self.rule(*id);
-                let reads = |m: &Mention<'_>| bundle.contains(&m.rel);
-                if rule.head != Head::Nothing && walk::mentions(rule).iter().any(reads) {
-                    found.insert(*side);
-                }
-            }
-            for (timer, side) in &self.relations {
-                if walk::timer_mentions(self.p, *timer).iter().any(|m| m.rel == rel) {
-                    found.insert(*side);
-                }
-            }
+            let found = &self.of_bundle(&read, rel) | &timed[rel.index()];
             let input = matches!(self.relation(rel).kind, RelationKind::Message | RelationKind::Request(_));
             let side = match found.len() {
                 _ if self.relayed && input => self.up,
@@ -273,6 +271,7 @@ impl<'p> Sides<'p> {
                 }
             };
             self.relations.insert(rel, side);
+            walk::timer_mentions(self.p, rel).iter().for_each(|m| _ = timed[m.rel.index()].insert(side));
         }
     }
 
@@ -381,16 +380,17 @@ fn role_named(p: &Protocol, cut: &Cut) -> Result<RoleId, Violation> {
 }
 
 fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>, Violation> {
+    // A head is named by its relation, or by the state machine or call that the relation belongs to.
+    let mut named: BTreeMap<&str, Vec<RuleId>> = BTreeMap::new();
+    for (id, rule) in p.rules_of(role) {
+        let Some(name) = rule.head.relation().map(|rel| p.relation(rel).name.as_str()) else { continue };
+        for name in std::iter::once(name).chain(name.split_once('.').map(|(whole, _)| whole)) {
+            named.entry(name).or_default().push(id);
+        }
+    }
     let mut moved = BTreeSet::new();
     for requested in &cut.heads {
-        let named = |rel: RelId| {
-            let name = &p.relation(rel).name;
-            *name == requested.head || name.split('.').next() == Some(&requested.head)
-        };
-        let all: Vec<RuleId> = ids(p)
-            .filter(|id| p.rules[id.index()].role == role)
-            .filter(|id| p.rules[id.index()].head.relation().is_some_and(named))
-            .collect();
+        let all = named.get(requested.head.as_str()).cloned().unwrap_or_default();
         let found = match requested.rule {
             None => all.clone(),
             Some(n) => all.get(n).copied().into_iter().collect(),
@@ -423,13 +423,13 @@ fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>
 
 /// Relations that never change.
 pub(crate) fn statics(p: &Protocol) -> BTreeSet<RelId> {
-    let mut out = BTreeSet::new();
+    let (mut out, writers) = (BTreeSet::new(), walk::all_writers(p));
     let all: Vec<RelId> = (0..p.relations.len()).map(|i| RelId(i as u32)).collect();
     for rel in &all {
         let fixed = match p.relation(*rel).kind {
             RelationKind::Instances(_) => true,
             // The rules that write a copy may be those of a sequencer.
-            RelationKind::Var(_) => walk::writers(p, *rel).is_empty() && !p.relation(*rel).replicated,
+            RelationKind::Var(_) => writers[rel.index()].is_empty() && !p.relation(*rel).replicated,
             _ => false,
         };
         if fixed {
@@ -442,7 +442,7 @@ pub(crate) fn statics(p: &Protocol) -> BTreeSet<RelId> {
             .copied()
             .filter(|rel| !out.contains(rel) && matches!(p.relation(*rel).kind, RelationKind::View))
             .filter(|rel| {
-                let rules = walk::writers(p, *rel);
+                let rules = &writers[rel.index()];
                 // A rule of an all-or-nothing block cannot be copied by itself.
                 let fixed = |id: &RuleId| {
                     let rule = &p.rules[id.index()];
@@ -482,15 +482,16 @@ pub fn initial(p: &Protocol) -> BTreeSet<RelId> {
 
 /// Extends `out` with the relations that satisfy `some` and are derived from `out` without an event.
 fn without_input(p: &Protocol, mut out: BTreeSet<RelId>, some: impl Fn(RelId) -> bool) -> BTreeSet<RelId> {
-    while let Some(rel) = p
-        .rules
-        .iter()
-        .filter_map(|rule| derived_without_input(p, rule, &out))
-        .find(|rel| some(*rel) && !out.contains(rel))
-    {
-        out.insert(rel);
+    loop {
+        let before = out.len();
+        for rule in &p.rules {
+            let derived = derived_without_input(p, rule, &out);
+            out.extend(derived.filter(|rel| some(*rel)));
+        }
+        if out.len() == before {
+            return out;
+        }
     }
-    out
 }
 
 /// The relation that a rule writes, if the rule has no event and needs only rows of `initial`.
@@ -541,16 +542,17 @@ pub(crate) fn only_gains_matches(p: &Protocol, rule: &Rule, statics: &BTreeSet<R
 /// Tables that nothing reads, and that have neither a key nor deletions.
 fn unread(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
     let all = (0..p.relations.len()).map(|i| RelId(i as u32));
+    let by_timers = all.clone().flat_map(|timer| walk::timer_mentions(p, timer));
+    let read = BTreeSet::from_iter(p.rules.iter().flat_map(walk::mentions).chain(by_timers).map(|m| m.rel));
+    let writers = walk::all_writers(p);
     all.filter(|rel| {
-        let relation = p.relation(*rel);
-        let written = walk::writers(p, *rel);
+        let (relation, written) = (p.relation(*rel), &writers[rel.index()]);
         matches!(relation.kind, RelationKind::Table)
             && relation.role == Some(role)
             && relation.key.is_none()
             && !written.is_empty()
             && !written.iter().any(|id| matches!(p.rules[id.index()].head, Head::Delete { .. }))
-            && walk::readers(p, *rel).is_empty()
-            && walk::timers_on(p, *rel).is_empty()
+            && !read.contains(rel)
             && !walk::observed(p, *rel)
     })
     .collect()

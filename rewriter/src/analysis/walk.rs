@@ -3,7 +3,7 @@
 use anabranch_lang::ir::summary::has_event;
 use anabranch_lang::ir::visit::{Rename, VisitMut};
 use anabranch_lang::ir::{Aggregate, Expr, Head, Hole, Literal, Protocol, RelId, Rule, RuleId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use anabranch_lang::ir::query::{
     body_exprs, expr_vars, exprs, head_exprs_mut, holes, literal_vars, pattern_vars,
@@ -37,8 +37,28 @@ pub(crate) fn timers_on(p: &Protocol, rel: RelId) -> Vec<RelId> {
 
 /// The rules that write a relation: `<=`, `<+`, `<-`, messages.
 pub fn writers(p: &Protocol, rel: RelId) -> Vec<RuleId> {
-    let writes = |r: &Rule| matches!(&r.head, Head::Now { rel: h, .. } | Head::Next { rel: h, .. } | Head::Delete { rel: h, .. } | Head::Send { rel: h, .. } if *h == rel);
-    ids(p).filter(|id| writes(&p.rules[id.index()])).collect()
+    ids(p).filter(|id| written(&p.rules[id.index()]) == Some(rel)).collect()
+}
+
+/// The [`writers`] of all relations, by relation.
+pub(crate) fn all_writers(p: &Protocol) -> Vec<Vec<RuleId>> {
+    let mut all = vec![Vec::new(); p.relations.len()];
+    for (id, rule) in ids(p).zip(&p.rules) {
+        if let Some(rel) = written(rule) {
+            all[rel.index()].push(id);
+        }
+    }
+    all
+}
+
+fn written(rule: &Rule) -> Option<RelId> {
+    match rule.head {
+        Head::Now { rel, .. }
+        | Head::Next { rel, .. }
+        | Head::Delete { rel, .. }
+        | Head::Send { rel, .. } => Some(rel),
+        _ => None,
+    }
 }
 
 /// Whether a rule has an event.
@@ -48,19 +68,23 @@ pub fn is_driven(p: &Protocol, rule: &Rule) -> bool {
 
 /// The rules in `among` that a change of these relations triggers within its macro-step, transitively: through an event
 /// or an edge, or because they need no event.
-pub(crate) fn triggered_by(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
-    let mut out = BTreeSet::new();
-    loop {
-        let follows = |id: &&RuleId| {
-            let rule = &p.rules[id.index()];
-            let any = !is_driven(p, rule) || rule.body.iter().any(|l| matches!(l, Literal::NewJoin(..)));
-            !out.contains(*id)
-                && mentions(rule).iter().any(|m| changed.contains(&m.rel) && (any || m.drives(p)))
-        };
-        let Some(id) = among.iter().find(follows) else { return out };
-        out.insert(*id);
-        changed.extend(changes(p, &p.rules[id.index()]));
+pub(crate) fn triggered_by(p: &Protocol, among: &[RuleId], changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
+    let mut triggers: BTreeMap<RelId, Vec<RuleId>> = BTreeMap::new();
+    for id in among {
+        let rule = &p.rules[id.index()];
+        let any = !is_driven(p, rule) || rule.body.iter().any(|l| matches!(l, Literal::NewJoin(..)));
+        for m in mentions(rule).iter().filter(|m| any || m.drives(p)) {
+            triggers.entry(m.rel).or_default().push(*id);
+        }
     }
+    let (mut out, mut open) = (BTreeSet::new(), Vec::from_iter(changed));
+    while let Some(rel) = open.pop() {
+        for id in triggers.remove(&rel).unwrap_or_default() {
+            out.insert(id);
+            open.extend(changes(p, &p.rules[id.index()]));
+        }
+    }
+    out
 }
 
 /// The relations that a rule changes at its node: its head and, if the head feeds a state machine, that machine's

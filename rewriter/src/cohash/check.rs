@@ -1,6 +1,6 @@
 //! The precondition, item by item, for given routings.
 
-use super::uses::{Scope, Uses};
+use super::uses::{Need, Scope, Uses};
 use crate::analysis::{Violation, rust};
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, Term, aggregates_of, in_words, needs_request};
@@ -516,7 +516,6 @@ fn scope(
 ) -> Result<(), Box<Refusal>> {
     let p = uses.p;
     let reads: Vec<Read> = uses.meeting(&uses.scopes[i]).into_iter().cloned().collect();
-    let needs: BTreeSet<RelId> = uses.needs.keys().copied().collect();
     let placed = uses.placed(&uses.scopes[i], &findings.everywhere);
     let scope = &mut uses.scopes[i];
     let meeting = agree(p, scope, &reads, routings, findings)?;
@@ -532,7 +531,7 @@ fn scope(
     let derived = scope.writes.is_some_and(|rel| !p.relation(rel).is_table()) && !reads.is_empty();
     // A body that holds in too many partitions deletes in too many, unless it deletes by its own key.
     let deletes = scope.deletes() && !reads.is_empty();
-    head(p, scope, &needs, meeting, placed || derived || deletes, routings, findings)
+    head(p, scope, &uses.needs, meeting, placed || derived || deletes, routings, findings)
 }
 
 /// Checks the item `agree`, and returns the partition in which these reads meet.
@@ -692,7 +691,7 @@ fn group(
 fn head(
     p: &Protocol,
     scope: &mut Scope<'_>,
-    needs: &BTreeSet<RelId>,
+    needs: &BTreeMap<RelId, Need>,
     meeting: Option<Meeting>,
     reads: bool,
     routings: &Routings,
@@ -710,7 +709,7 @@ fn head(
     let name = &p.relation(rel).name;
     let deletes = scope.deletes();
     if !routings.0.contains_key(&rel) {
-        assert!(!needs.contains(&rel), "`{name}` was seen to have a routing");
+        assert!(!needs.contains_key(&rel), "`{name}` was seen to have a routing");
         return Ok(());
     }
     if !reads {

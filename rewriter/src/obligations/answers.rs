@@ -30,10 +30,33 @@ use anabranch_lang::ir::{
 use anabranch_lang::keys::{Keys, Span};
 use anabranch_lang::resolve::types::is_builtin;
 use proc_macro2::{TokenStream, TokenTree};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+/// A protocol with its static relations, which the questions about each rule need.
+struct WithStatics<'p> {
+    p: &'p Protocol,
+    statics: BTreeSet<RelId>,
+}
+
+impl<'p> WithStatics<'p> {
+    fn of(p: &'p Protocol) -> WithStatics<'p> {
+        WithStatics { p, statics: crate::analysis::sides::statics(p) }
+    }
+}
+
+impl Deref for WithStatics<'_> {
+    type Target = Protocol;
+
+    fn deref(&self) -> &Protocol {
+        self.p
+    }
+}
 
 pub(super) fn check(c: &DividedRole<'_>) -> Result<Vec<Assumption>, Violation> {
-    let p = c.p;
+    let (p, is_local) = (&WithStatics::of(c.p), local_rules(c));
+    let keys = LazyCell::new(|| Keys::of(c.p));
     let mut out = Vec::new();
     let answering = |id: &RuleId| c.effects[id.index()].answers;
     // A partition may take its slice of a unit after another partition has taken a later unit.
@@ -49,7 +72,7 @@ pub(super) fn check(c: &DividedRole<'_>) -> Result<Vec<Assumption>, Violation> {
         for other in walk::ids(p).filter(|other| *other != id && answering(other) == Some(request)) {
             let rival = &p.rules[other.index()];
             let keeps = match c.runs.get(&other) {
-                Some(there) => ordered(c, (id, run), (other, *there)),
+                Some(there) => ordered(c, &is_local, (id, run), (other, *there)),
                 None => run.ticks == Ticks::Own && !(run.node == Node::Partition && streamed),
             };
             if keeps || equal(p, rule, rival) || rejects_on_arrival(p, rule) || rejects_on_arrival(p, rival) {
@@ -84,11 +107,11 @@ pub(super) fn check(c: &DividedRole<'_>) -> Result<Vec<Assumption>, Violation> {
                 "delete the row that holds the request when it is answered, or keep both rules on one node",
             ));
         }
-        if ordered(c, (id, run), (id, run))
+        if ordered(c, &is_local, (id, run), (id, run))
             || alike(rule, rule)
             || at_once(p, rule, rule)
             || follows(p, rule)
-            || determined(p, rule)
+            || determined(&keys, rule)
         {
             continue;
         }
@@ -105,7 +128,7 @@ pub(super) fn check(c: &DividedRole<'_>) -> Result<Vec<Assumption>, Violation> {
         out.push(Assumption::Answers { rule: text });
     }
     let elsewhere = |id: &RuleId| answering(id).is_some() && !runs_where_received(c, &p.rules[id.index()]);
-    if c.runs.keys().any(|id| elsewhere(id) && is_local(c, *id)) {
+    if c.runs.keys().any(|id| elsewhere(id) && is_local(*id)) {
         out.push(Assumption::Other("functions called by rules do not construct a `Req`".into()));
         let asked = p
             .relations
@@ -121,12 +144,13 @@ pub(super) fn check(c: &DividedRole<'_>) -> Result<Vec<Assumption>, Violation> {
     Ok(out)
 }
 
-fn equal(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
+fn equal(p: &WithStatics<'_>, rule: &Rule, rival: &Rule) -> bool {
     alike(rule, rival) || follows(p, rule) && follows(p, rival)
 }
 
 /// Whether it cannot matter which of two rules answers a request first.
 pub(crate) fn commute(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
+    let p = &WithStatics::of(p);
     equal(p, rule, rival) || at_once(p, rule, rival)
 }
 
@@ -165,20 +189,35 @@ fn rejects_on_arrival(p: &Protocol, rule: &Rule) -> bool {
 }
 
 /// Whether the responses of two rules to one request leave in the same order as in the original.
-fn ordered(c: &DividedRole<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) -> bool {
+fn ordered(
+    c: &DividedRole<'_>,
+    is_local: &dyn Fn(RuleId) -> bool,
+    (one, a): (RuleId, Run),
+    (other, b): (RuleId, Run),
+) -> bool {
     let kept = matches!(a.ticks, Ticks::Own | Ticks::Units | Ticks::Sealed);
     let there = |id: RuleId| {
-        a.node != Node::Partition || runs_where_received(c, &c.p.rules[id.index()]) || is_local(c, id)
+        a.node != Node::Partition || runs_where_received(c, &c.p.rules[id.index()]) || is_local(id)
     };
     a == b && kept && there(one) && there(other)
 }
 
-/// Whether this rule only responds to requests that its own partition received: no `Req` that is carried in an input
-/// can reach it, through any functions, tuples or lists.
-fn is_local(c: &DividedRole<'_>, id: RuleId) -> bool {
-    let (p, rule) = (c.p, &c.p.rules[id.index()]);
+/// Returns a test for whether a rule only responds to requests that its own partition received: no `Req` that is
+/// carried in an input can reach it, through any functions, tuples or lists.
+fn local_rules(c: &DividedRole<'_>) -> impl Fn(RuleId) -> bool {
+    let foreign = LazyCell::new(move || foreign_columns(c));
+    move |id| {
+        let rule = &c.p.rules[id.index()];
+        let (Some(foreign), Some((req, _))) = (LazyCell::force(&foreign), answer(rule)) else { return false };
+        !is_foreign(req, &foreign_vars(&rule.body, foreign), foreign)
+    }
+}
+
+/// The columns that a `Req` from an input can reach. `None` unless all rules run in their partitions' own ticks.
+fn foreign_columns(c: &DividedRole<'_>) -> Option<Seen> {
+    let p = c.p;
     if c.runs.values().any(|run| *run != Run { node: Node::Partition, ticks: Ticks::Own }) {
-        return false;
+        return None;
     }
     let may = |rel: RelId, i: usize| holds(p, p.relation(rel).columns[i].ty.stream().clone());
     let mut foreign = Seen::new();
@@ -209,8 +248,7 @@ fn is_local(c: &DividedRole<'_>, id: RuleId) -> bool {
         let before = foreign.len();
         foreign.extend(more.into_iter().filter(|(rel, i)| may(*rel, *i) > Holds::None));
         if foreign.len() == before {
-            return answer(rule)
-                .is_some_and(|(req, _)| !is_foreign(req, &foreign_vars(&rule.body, &foreign), &foreign));
+            return Some(foreign);
         }
     }
 }
@@ -342,10 +380,9 @@ fn alike(a: &Rule, b: &Rule) -> bool {
 }
 
 /// Whether a request determines a rule's response, whenever the rule fires.
-fn determined(p: &Protocol, rule: &Rule) -> bool {
+fn determined(keys: &Keys<'_>, rule: &Rule) -> bool {
     let columns = head_exprs(&rule.head).len();
-    !matches!(rule.head, Head::Redirect { .. })
-        && Keys::of(p).rule(rule).head(&[0], Span::Ever).len() == columns
+    !matches!(rule.head, Head::Redirect { .. }) && keys.rule(rule).head(&[0], Span::Ever).len() == columns
 }
 
 /// Whether the response comes from a state machine, which keeps a record of its responses.
@@ -361,10 +398,10 @@ fn recorded(p: &Protocol, rule: &Rule) -> bool {
 }
 
 /// Whether the request alone determines both a rule's response and whether the rule fires.
-fn follows(p: &Protocol, rule: &Rule) -> bool {
-    fn go(p: &Protocol, rule: &Rule, req: &Expr, request: RelId, seen: &mut BTreeSet<RelId>) -> bool {
-        let statics = crate::analysis::sides::statics(p);
-        let found: Vec<_> = walk::mentions(rule).into_iter().filter(|m| !statics.contains(&m.rel)).collect();
+fn follows(p: &WithStatics<'_>, rule: &Rule) -> bool {
+    fn go(p: &WithStatics<'_>, rule: &Rule, req: &Expr, request: RelId, seen: &mut BTreeSet<RelId>) -> bool {
+        let found: Vec<_> =
+            walk::mentions(rule).into_iter().filter(|m| !p.statics.contains(&m.rel)).collect();
         let [read] = &found[..] else { return false };
         let generates_value = walk::exprs(rule).into_iter().any(|e| !walk::holes(e).is_empty());
         let positive = matches!(read.form, walk::Form::Atom { version: Version::Now, negated: false, .. });
@@ -400,12 +437,12 @@ enum Tick {
 /// neither causes the other, so they may arrive in any order.
 type Ancestor = (Tick, usize);
 
-fn at_once(p: &Protocol, a: &Rule, b: &Rule) -> bool {
+fn at_once(p: &WithStatics<'_>, a: &Rule, b: &Rule) -> bool {
     stems(p, a).is_some_and(|(tick, _)| stems(p, b).is_some_and(|(other, _)| other == tick))
 }
 
 /// The tick that causes a rule's responses, and whether a deletion identifies it only indirectly.
-fn stems(p: &Protocol, rule: &Rule) -> Option<(Ancestor, bool)> {
+fn stems(p: &WithStatics<'_>, rule: &Rule) -> Option<(Ancestor, bool)> {
     let (req, _) = answer(rule)?;
     let request = rule.head.relation()?;
     let mut search = Search { p, request, maps: true, indirect: false, seen: BTreeSet::new() };
@@ -414,14 +451,14 @@ fn stems(p: &Protocol, rule: &Rule) -> Option<(Ancestor, bool)> {
 
 /// The relaxations that an accepted cut needs in order to reorder two responses, each with its reason.
 pub(super) fn exceptions(c: &DividedRole<'_>) -> Vec<(&'static str, &'static str)> {
-    let p = c.p;
+    let (p, is_local) = (&WithStatics::of(c.p), local_rules(c));
     let answering = || c.rules().filter(|(_, effects, _)| effects.answers.is_some());
     let is_needed = |relaxed: &dyn Fn(&Rule, &Rule) -> bool| {
         answering().any(|(id, one, run)| {
             answering().any(|(other, rival, there)| {
                 other != id
                     && one.answers == rival.answers
-                    && !ordered(c, (id, run), (other, there))
+                    && !ordered(c, &is_local, (id, run), (other, there))
                     && !equal(p, one.rule, rival.rule)
                     && relaxed(one.rule, rival.rule)
             })
@@ -443,7 +480,7 @@ pub(crate) fn has_req(p: &Protocol, ty: &Tokens) -> bool {
 }
 
 struct Search<'p> {
-    p: &'p Protocol,
+    p: &'p WithStatics<'p>,
     request: RelId,
     /// Whether every rule on the path reads exactly one non-static relation.
     maps: bool,
@@ -516,7 +553,7 @@ impl Search<'_> {
 
 /// Whether a fact's arrival time leaves no trace: on its node, it only leads to messages and responses that depend on
 /// it alone.
-fn only_mapped(p: &Protocol, rel: RelId, seen: &mut BTreeSet<RelId>) -> bool {
+fn only_mapped(p: &WithStatics<'_>, rel: RelId, seen: &mut BTreeSet<RelId>) -> bool {
     let mut maps = |rule: &Rule| {
         let is_observable = walk::aggregates(rule)
             || walk::exprs(rule)
@@ -553,9 +590,8 @@ fn resent(p: &Protocol, request: RelId) -> bool {
 }
 
 /// The number of non-static relations that a rule reads.
-fn reads(p: &Protocol, rule: &Rule) -> usize {
-    let statics = crate::analysis::sides::statics(p);
-    walk::mentions(rule).iter().filter(|m| !statics.contains(&m.rel)).count()
+fn reads(p: &WithStatics<'_>, rule: &Rule) -> usize {
+    walk::mentions(rule).iter().filter(|m| !p.statics.contains(&m.rel)).count()
 }
 
 /// The row that a firing timer waited on, with the patterns of the timer's atom. A timer fires only while its row holds.

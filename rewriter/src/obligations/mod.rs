@@ -52,6 +52,7 @@ use crate::analysis::{Cone, Side, Sides, Violation, walk};
 use crate::cohash::Assume;
 use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
+use anabranch_lang::ir::summary::Generated;
 use anabranch_lang::ir::{
     Call, GroupId, Head, Literal, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Schedule, Timer,
 };
@@ -546,8 +547,9 @@ fn passes_on(r: &anabranch_lang::ir::Relation) -> bool {
 /// periodic timer that only sends counts as a retry, which could happen at any time. That does not hold if a rule reads
 /// the clock, and so can tell that the timer cannot have fired yet.
 fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
-    let timed = Effects::of(p).iter().any(|effects| effects.clock.is_some());
-    let acting = (0..p.relations.len() as u32).map(RelId).filter_map(|timer| {
+    let timed = p.rules.iter().any(|rule| Generated::by(walk::exprs(rule)).clock.is_some());
+    let read = rules.iter().flat_map(|id| walk::mentions(&p.rules[id.index()])).map(|m| m.rel);
+    let acting = BTreeSet::from_iter(read).into_iter().filter_map(|timer| {
         let RelationKind::Timer(Timer { schedule, .. }) = &p.relation(timer).kind else { return None };
         let retries = !timed && !matches!(schedule, Schedule::After { .. });
         let mut led = BTreeSet::from([timer]);
@@ -555,11 +557,8 @@ fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
             let before = led.len();
             for id in walk::ids(p) {
                 let rule = &p.rules[id.index()];
-                let follows = |rel: RelId| {
-                    led.contains(&rel) && walk::readers(p, timer).iter().any(|id| rules.contains(id))
-                };
                 match &rule.head {
-                    _ if !walk::mentions(rule).iter().any(|m| follows(m.rel)) => {}
+                    _ if !walk::mentions(rule).iter().any(|m| led.contains(&m.rel)) => {}
                     Head::Send { .. } if retries => {}
                     Head::Nothing => {}
                     Head::Now { rel, .. } | Head::Next { rel, .. } if passes_on(p.relation(*rel)) => {

@@ -114,14 +114,15 @@ impl Division {
                 }
             }
             // A view over only the sequencer's state belongs to the sequencer, even if no rule reads it.
-            for view in p.rules_of(role).filter_map(|(_, rule)| local_head(rule)) {
+            let heads = p.rules_of(role).filter_map(|(_, rule)| local_head(rule));
+            for view in heads
+                .filter(|rel| p.relation(*rel).kind == RelationKind::View && !routings.0.contains_key(rel))
+            {
                 let rules = p.rules_of(role).filter(|(_, rule)| local_head(rule) == Some(view));
                 let reads: Vec<_> = rules.flat_map(|(_, rule)| walk::mentions(rule)).collect();
-                let unread = walk::readers(p, view).is_empty() && !routings.0.contains_key(&view);
-                if p.relation(view).kind == RelationKind::View
-                    && unread
-                    && !reads.is_empty()
+                if !reads.is_empty()
                     && reads.iter().all(|read| at_sequencer.contains(&read.rel))
+                    && walk::readers(p, view).is_empty()
                 {
                     at_sequencer.insert(view);
                 }

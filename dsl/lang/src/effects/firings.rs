@@ -95,19 +95,22 @@ impl<'p> Walk<'_, 'p> {
     /// The rules that the input may drive.
     fn reach(&mut self, role: RoleId) -> BTreeSet<RuleId> {
         let (p, mut rules) = (self.p, BTreeSet::new());
-        loop {
-            let known = rules.len();
-            for (id, rule) in p.rules_of(role) {
-                if rule.body.iter().any(|literal| self.is_untraced(literal) || self.event(literal).is_some())
-                {
-                    rules.insert(id);
-                    self.reached.extend(derived_event(p, rule));
-                }
-            }
-            if rules.len() == known {
-                return rules;
+        let mut open = match self.input {
+            Some(input) => p.ids_with_atom(input).to_vec(),
+            None => p.rules_of(role).map(|(id, _)| id).collect(),
+        };
+        while let Some(id) = open.pop() {
+            let rule = p.rule(id);
+            if rule.role == role
+                && rule.body.iter().any(|literal| self.is_untraced(literal) || self.event(literal).is_some())
+                && rules.insert(id)
+                && let Some(event) = derived_event(p, rule)
+                && self.reached.insert(event)
+            {
+                open.extend(p.ids_with_atom(event));
             }
         }
+        rules
     }
 
     fn is_untraced(&self, literal: &Literal) -> bool {
