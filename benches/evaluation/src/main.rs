@@ -2,6 +2,7 @@
 
 mod baseline;
 mod catalog;
+mod commands;
 mod durability;
 mod failover;
 mod findings;
@@ -98,6 +99,9 @@ fn parts() -> Vec<Part> {
         Part::new("peers", "redis", peers::redis::run),
         Part::new("peers", "etcd", peers::etcd::run),
     ]);
+    for (name, options) in commands::ALL {
+        parts.push(Part::new("commands", name, move |context| commands::run(context, name, options)));
+    }
     parts
 }
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 pub struct Effort {
     pub name: &'static str,
     pub rounds: usize,
-    /// Rounds against Redis and etcd, each of which starts new servers.
+    /// Rounds that start new programs: Redis, etcd or the command.
     pub store_rounds: usize,
     /// Multiplies the length of every measurement.
     pub length: f64,

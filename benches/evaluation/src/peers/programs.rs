@@ -38,6 +38,12 @@ pub fn build_kv(context: &Context<'_>) -> Result<PathBuf> {
     build(cargo("evaluation").arg("build"), &target_directory(), "kv-server")
 }
 
+/// Builds the command, as `cargo install` does.
+pub fn build_command(context: &Context<'_>) -> Result<PathBuf> {
+    context.progress.line("building `anabranch`");
+    build(cargo("evaluation").args(["build", "-p", "anabranch-cli"]), &target_directory(), "anabranch")
+}
+
 /// Cargo, in a subdirectory of `benches`.
 fn cargo(directory: &str) -> Command {
     let mut command = Command::new(env!("CARGO"));
