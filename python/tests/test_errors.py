@@ -9,11 +9,12 @@ from decimal import Decimal
 from functools import reduce
 
 import pytest
-from support import PATIENCE, post, reaches
+from support import PATIENCE, post, reaches, reply, respond
 
 from anabranch import (
     App,
     Cancelled,
+    Context,
     FinalError,
     Retry,
     RunCancelledError,
@@ -98,6 +99,19 @@ UNRECORDABLE = {
     "17 MiB": "x" * (17 << 20),
 }
 RECORDABLE = [2**64 - 1, -(2**63), "é😀", "1" * 30, reduce(lambda inner, _: [inner], range(124), 0)]
+
+
+@pytest.mark.parametrize("text", ["", '"', "\\", '\\"', "]" * 200, "[" * 200, "1" * 30])
+def test_a_string_does_not_affect_the_limits_of_the_value_after_it(text: str) -> None:
+    def is_recorded(value: object) -> bool:
+        def t(ctx: Context, _: None) -> None:
+            ctx.run("step", lambda _: [text, value, text])
+
+        return "value" in reply(respond(t, id="key"))["performed"]
+
+    deepest = reduce(lambda inner, _: {"a": inner}, range(122), {})
+    assert is_recorded(deepest) and not is_recorded([deepest])
+    assert is_recorded(2**64 - 1) and not is_recorded(2**64)
 
 
 def test_an_unrecordable_result_does_not_repeat_its_effect(serve):

@@ -140,6 +140,7 @@ def test_a_cached_history_is_not_changed_by_the_function():
     missed = post(app, function="t", history="h", skipped=1, steps=rest)
     assert (missed["statusCode"], missed["headers"]["anabranch-cached"]) == (409, "0")
     assert post(app, function="t", history="h", steps=[first])["headers"]["anabranch-cached"] == "1"
+    assert post(app, function="t", history="h", skipped=1, steps=[])["statusCode"] == 200
     commands = json.loads(post(app, function="t", history="h", skipped=1, steps=rest)["body"])["commands"]
     assert commands == [{"do": "return", "value": ["added"]}]
 

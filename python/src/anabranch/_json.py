@@ -1,8 +1,9 @@
 """Values as the service records them."""
 
 import json
-import re
+from array import array
 from datetime import timedelta
+from itertools import accumulate
 from typing import Any
 
 from ._errors import UnrecordableError
@@ -10,23 +11,37 @@ from ._errors import UnrecordableError
 # The service parses 128 levels, and its messages put a value up to three levels deep.
 DEPTH = 124
 INTEGERS = range(-(1 << 63), 1 << 64)
-LONG_NUMBER = re.compile(r"[0-9]{19}")
+# An integer outside that range has at least 19 digits.
+LONG_NUMBER = b"0" * 19
+CONTAINERS = frozenset({dict, list})
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+# Turns digits into "0", and brackets into the signed bytes 1 and -1.
+_OUTLINE = bytes.maketrans(b"123456789[{]}", b"000000000\x01\x01\xff\xff")
+_NO_BRACKETS = bytes(range(2, 255))
 
 
 def dumps(value: object) -> str:
     """JSON that the service accepts. Raises `UnrecordableError`."""
     try:
         text = _ENCODER.encode(value)
-        size(text)
-        if LONG_NUMBER.search(text) or text.count("[") + text.count("{") > DEPTH:
+        if _may_exceed_limits(text.encode()):
             _check(json.loads(text), 0)
     except UnicodeEncodeError:
         raise UnrecordableError("a string has a lone surrogate; use bytes, or decode it strictly") from None
     except (TypeError, ValueError, RecursionError) as error:
         raise UnrecordableError(str(error)) from None
     return text
+
+
+def _may_exceed_limits(data: bytes) -> bool:
+    """Whether JSON has a long number or is nested too deeply. This is much faster than `_check`."""
+    unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"") if b"\\" in data else data
+    outline = b"".join(unescaped.split(b'"')[::2]).translate(_OUTLINE)
+    if LONG_NUMBER in outline:
+        return True
+    brackets = outline.translate(None, _NO_BRACKETS)
+    return len(brackets) > 2 * DEPTH and max(accumulate(array("b", brackets))) > DEPTH
 
 
 def _check(value: Any, depth: int) -> None:
@@ -52,9 +67,9 @@ def escaped_size(text: str) -> int:
 def fresh(value: Any) -> Any:
     """A copy that the function may change. Keys are sorted, because the service does not keep their order."""
     if type(value) is dict:
-        return {key: fresh(value[key]) for key in sorted(value)}
+        return {key: fresh(item) if type(item := value[key]) in CONTAINERS else item for key in sorted(value)}
     if type(value) is list:
-        return [fresh(item) for item in value]
+        return [fresh(item) if type(item) in CONTAINERS else item for item in value]
     return value
 
 

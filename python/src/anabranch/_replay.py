@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import marshal
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -22,7 +23,7 @@ from ._errors import (
     members,
 )
 from ._failures import error_of, record_of
-from ._json import dumps, fresh
+from ._json import CONTAINERS, dumps, fresh
 from ._request import Record, Request
 from ._response import Outbox
 from ._rows import Rows
@@ -332,9 +333,17 @@ class Replay:
 
 
 def value_of(record: Record) -> Any:
+    """A copy of the step's value. Raises its error."""
     if "error" in record:
         raise error_of(record)
-    return fresh(record["value"])
+    if type(value := record["value"]) not in CONTAINERS:
+        return value
+    if "marshalled" in record:
+        return marshal.loads(record["marshalled"])
+    # Each later request replays a cached record, and `marshal` copies several times faster than `fresh`.
+    copy = fresh(value)
+    record["marshalled"] = marshal.dumps(copy)
+    return copy
 
 
 def _describe(label: str, key: Any) -> str:

@@ -57,9 +57,14 @@ def plain(value: Any, accept: Accept = Accept.CLASSES) -> Any:
         return value
     coerces = accept >= Accept.COERCED
     if cls is list or cls is tuple and accept >= Accept.TUPLES or coerces and isinstance(value, list | tuple):
-        return [plain(item, accept) for item in value]
+        return [item if type(item) in LEAVES else plain(item, accept) for item in value]
     if cls is dict or coerces and isinstance(value, dict):
-        data = {_key(key, accept): plain(item, accept) for key, item in value.items()}
+        data = {
+            key if type(key) is str else _key(key, accept): item
+            if type(item) in LEAVES
+            else plain(item, accept)
+            for key, item in value.items()
+        }
         if len(data) != len(value):
             raise ValueError("two keys of a dict are the same string in JSON")
         return data
@@ -99,6 +104,8 @@ def _key(key: Any, accept: Accept) -> str:
 def parts(value: Any) -> Mapping[Any, Any] | None:
     """The items or fields of a value, without a model's excluded fields. None if it is no container."""
     cls: Any = type(value)
+    if cls is dict or cls is list:
+        return value if cls is dict else dict(enumerate(value))
     if cls in LEAVES or isinstance(value, Enum):
         return None
     if isinstance(value, Mapping):
@@ -144,6 +151,8 @@ def difference(
     def first(one: Any, other: Any, path: str, in_model: bool) -> str | None:
         cls = type(one)
         is_same = cls is type(other)
+        if is_same and cls in LEAVES:
+            return None if one == other else path
         stands_in = (
             from_json and not is_same and (cls in LEAVES or cls in (list, dict) and has_form(type(other)))
         )
