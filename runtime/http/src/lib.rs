@@ -38,7 +38,7 @@ use nix::sys::resource::{Resource, getrlimit};
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
 use std::net::IpAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -48,6 +48,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// An HTTP response.
 pub type HttpResponse = Response<Full<Bytes>>;
+
+/// A service's handler, without its type.
+type Respond =
+    Arc<dyn Fn(Request<Bytes>) -> Pin<Box<dyn Future<Output = HttpResponse> + Send>> + Send + Sync>;
 
 /// The most connections, unless that is more than half of the process's file descriptors.
 const CONNECTIONS: usize = 4096;
@@ -89,7 +93,7 @@ pub fn not_allowed(allowed: &'static str, body: impl Into<Bytes>) -> HttpRespons
 pub async fn serve<R>(
     listener: TcpListener,
     max_bytes: usize,
-    respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
+    respond: impl Fn(Request<Bytes>) -> R + Send + Sync + 'static,
 ) where
     R: Future<Output = HttpResponse> + Send + 'static,
 {
@@ -101,7 +105,7 @@ pub async fn serve_with<R>(
     listener: TcpListener,
     access: Access,
     max_bytes: usize,
-    respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
+    respond: impl Fn(Request<Bytes>) -> R + Send + Sync + 'static,
 ) where
     R: Future<Output = HttpResponse> + Send + 'static,
 {
@@ -114,7 +118,7 @@ pub async fn serve_until<R>(
     listener: TcpListener,
     access: Access,
     max_bytes: usize,
-    respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
+    respond: impl Fn(Request<Bytes>) -> R + Send + Sync + 'static,
     stop: impl Future<Output = ()>,
 ) where
     R: Future<Output = HttpResponse> + Send + 'static,
@@ -136,33 +140,13 @@ pub async fn serve_until<R>(
         hosts.split(',').map(|host| host.trim().to_string()).filter(|host| !host.is_empty()).collect();
     let checks_host = is_loopback || access.token.is_none();
     let gate = Arc::new(Gate { access, max_bytes, checks_host, hosts, memory: Memory::new() });
+    let respond: Respond = Arc::new(move |request| Box::pin(respond(request)));
     // Each connection has a receiver. After a message, it closes as soon as it is idle.
     let connections = watch::Sender::new(());
     let accept = async {
         loop {
             let socket = next_connection(&listener, &connections).await;
-            let (gate, respond, mut closing) = (gate.clone(), respond.clone(), connections.subscribe());
-            tokio::spawn(async move {
-                let old_from = Instant::now() + MIN_IDLE_AGE;
-                let mut close = pin!(async {
-                    // Without the sender, the server's future was dropped, and its connections go on.
-                    if closing.changed().await.is_err() {
-                        std::future::pending::<()>().await;
-                    }
-                    sleep_until(old_from).await;
-                });
-                let Some(tls) = gate.access.tls.clone() else {
-                    return serve_connection(socket, gate, respond, close).await;
-                };
-                let accepted = tokio::select! {
-                    accepted = tokio::time::timeout(STALLED, tls.accept(socket)) => accepted,
-                    () = &mut close => return,
-                };
-                match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                    Ok(stream) => serve_connection(stream, gate, respond, close).await,
-                    Err(error) => tracing::debug!("a TLS handshake failed: {error}"),
-                }
-            });
+            spawn_connection(socket, gate.clone(), respond.clone(), connections.subscribe());
         }
     };
     tokio::select! {
@@ -201,12 +185,37 @@ async fn next_connection(listener: &TcpListener, connections: &watch::Sender<()>
     }
 }
 
+/// Neither generic nor `async`, so that hyper is compiled once, with this crate's optimisation. The gateway is in the
+/// command's crate, which users' profiles do not optimise.
+#[inline(never)]
+fn spawn_connection(socket: TcpStream, gate: Arc<Gate>, respond: Respond, mut closing: watch::Receiver<()>) {
+    tokio::spawn(async move {
+        let old_from = Instant::now() + MIN_IDLE_AGE;
+        let mut close = pin!(async {
+            // Without the sender, the server's future was dropped, and its connections go on.
+            if closing.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            sleep_until(old_from).await;
+        });
+        let Some(tls) = gate.access.tls.clone() else {
+            return serve_connection(socket, gate, respond, close).await;
+        };
+        let accepted = tokio::select! {
+            accepted = tokio::time::timeout(STALLED, tls.accept(socket)) => accepted,
+            () = &mut close => return,
+        };
+        match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(stream) => serve_connection(stream, gate, respond, close).await,
+            Err(error) => tracing::debug!("a TLS handshake failed: {error}"),
+        }
+    });
+}
+
 /// Serves a connection until it ends, or until it is idle after `close`.
-async fn serve_connection<S, F, R>(stream: S, gate: Arc<Gate>, respond: F, close: impl Future<Output = ()>)
+async fn serve_connection<S>(stream: S, gate: Arc<Gate>, respond: Respond, close: impl Future<Output = ()>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    F: Fn(Request<Bytes>) -> R + Clone + Send + 'static,
-    R: Future<Output = HttpResponse> + Send + 'static,
 {
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         let (gate, respond) = (gate.clone(), respond.clone());
