@@ -35,7 +35,6 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use memory::Memory;
 use nix::sys::resource::{Resource, getrlimit};
-#[cfg(target_os = "linux")]
 use socket2::SockRef;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
@@ -131,6 +130,8 @@ pub async fn serve_until<R>(
     if let Err(error) = access.check(address) {
         return not_served(&error);
     }
+    // `bind` sets a backlog of 128. A client of a larger burst would retry its connection only after a second.
+    let _ = SockRef::from(&listener).listen(CONNECTIONS as i32);
     let is_loopback = address.ip().is_loopback();
     if !is_loopback && access.token.is_some() && access.tls.is_none() {
         tracing::warn!("the HTTP API receives its token unencrypted: serve TLS, unless a proxy does");
