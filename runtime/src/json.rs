@@ -73,6 +73,9 @@ pub struct Json(pub String);
 /// Parses JSON. Rejects integers that do not fit in 64 bits, since they would be rounded.
 pub fn parse(text: &[u8]) -> Result<serde_json::Value, JsonError> {
     let value = serde_json::from_slice(text).map_err(JsonError::syntax)?;
+    if !has_huge_number(&value) {
+        return Ok(value);
+    }
     // Blank out strings, which are delimited by unescaped quotes.
     let (mut within, mut escaped) = (false, false);
     let outside = text.iter().map(|&byte| {
@@ -91,6 +94,15 @@ pub fn parse(text: &[u8]) -> Result<serde_json::Value, JsonError> {
         }
     }
     Ok(value)
+}
+
+/// Whether a number is so large that it may be a rounded integer.
+fn has_huge_number(value: &serde_json::Value) -> bool {
+    match value {
+        serde_json::Value::Array(items) => items.iter().any(has_huge_number),
+        serde_json::Value::Object(members) => members.values().any(has_huge_number),
+        _ => value.as_f64().is_some_and(|number| number.abs() > 9e18),
+    }
 }
 
 /// Converts a row to a JSON object, keyed by column name.
@@ -270,6 +282,17 @@ mod tests {
         }
         assert!(read_one::<Json>(r#"[{"a": 1, "a": 2}]"#).is_err_and(|why| why.message.contains("twice")));
         assert_eq!(read_one(r#"{"b": [1, {}], "a": "\u0041"}"#), Ok(Json(r#"{"a":"A","b":[1,{}]}"#.into())));
+    }
+
+    #[test]
+    fn strings_and_whitespace_do_not_split_values() {
+        for text in ["", "\"", "\\", "\\\"", "\\\\", "],:}{[", "\n\u{1f}", "é\u{7f}"] {
+            let value = json!({ text: [text, [], {}, { text: text }, 1] });
+            assert_eq!(read_one(&format!("{value:#}")), Ok(Json(value.to_string())));
+            round_trip(vec![String::from(text); 2], &json!([text, text]).to_string());
+        }
+        assert_eq!(read_one("[ \r\n\t]"), Ok(Vec::<u64>::new()));
+        assert_eq!(read_one(r#"{ "Train" : [ 7 , 12 ] }"#), Ok(Way::Train(7, 12)));
     }
 
     #[test]

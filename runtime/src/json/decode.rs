@@ -4,8 +4,6 @@ use super::{Format, JsonError, in_some, is_json, is_unnamed, parse};
 use anabranch_core::data::{Bytes, Data, Schema};
 use anabranch_core::value::Value;
 use anabranch_core::wire::put_varint;
-use serde::Deserializer;
-use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -228,37 +226,40 @@ fn normalize(raw: &str, depth: usize, out: &mut String) -> Result<(), JsonError>
     Ok(())
 }
 
-/// Visits the members of an object, or the items of an array, whose names are empty.
+/// Visits the members of an object, or the items of an array, whose names are empty. `raw` is valid JSON.
+///
+/// Each level of nesting passes over its text, and serde would validate long strings again each time.
 fn each<'t>(
     raw: &'t str,
     mut visit: impl FnMut(&str, &'t str) -> Result<(), JsonError>,
 ) -> Result<(), JsonError> {
-    struct Each<'v, 't>(&'v mut dyn FnMut(&str, &'t str) -> bool);
-
-    impl<'t> Visitor<'t> for Each<'_, 't> {
-        type Value = ();
-
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("an array or an object")
-        }
-        fn visit_seq<A: SeqAccess<'t>>(self, mut items: A) -> Result<(), A::Error> {
-            while let Some(item) = items.next_element::<&RawValue>()? {
-                (self.0)("", item.get()).then_some(()).ok_or_else(|| A::Error::custom(""))?;
+    let (mut name, mut start, mut at, mut depth) = (Cow::Borrowed(""), 1, 1, 0_usize);
+    while at < raw.len() {
+        match (raw.as_bytes()[at], depth) {
+            (b'"', _) => at = closing_quote(raw, at),
+            (b':', 0) => (name, start) = (string(raw[start..at].trim_ascii())?, at + 1),
+            (b',' | b']' | b'}', 0) => {
+                let value = raw[start..at].trim_ascii();
+                if !value.is_empty() {
+                    visit(&name, value)?;
+                }
+                start = at + 1;
             }
-            Ok(())
+            (b'[' | b'{', _) => depth += 1,
+            (b']' | b'}', _) => depth -= 1,
+            _ => {}
         }
-        fn visit_map<A: MapAccess<'t>>(self, mut members: A) -> Result<(), A::Error> {
-            while let Some((name, value)) = members.next_entry::<String, &RawValue>()? {
-                (self.0)(&name, value.get()).then_some(()).ok_or_else(|| A::Error::custom(""))?;
-            }
-            Ok(())
+        at += 1;
+    }
+    Ok(())
+}
+
+/// The end of the string that opens at `at` in valid JSON.
+fn closing_quote(raw: &str, mut at: usize) -> usize {
+    loop {
+        at += 1 + raw[at + 1..].find('"').expect("the JSON is valid");
+        if raw[..at].bytes().rev().take_while(|&byte| byte == b'\\').count().is_multiple_of(2) {
+            return at;
         }
     }
-
-    let mut visited = Ok(());
-    let parsed = serde_json::Deserializer::from_str(raw).deserialize_any(Each(&mut |name, value| {
-        visited = visit(name, value);
-        visited.is_ok()
-    }));
-    visited.and(parsed.map_err(JsonError::syntax))
 }

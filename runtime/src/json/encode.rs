@@ -5,9 +5,15 @@ use anabranch_core::data::{Data, Schema};
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError};
 use serde_json::value::RawValue;
+use std::fmt::Write;
 
-fn quoted(text: &str) -> String {
-    serde_json::to_string(text).expect("a string is JSON")
+/// Appends a JSON string.
+fn quote(text: &str, out: &mut String) {
+    // Without an early exit, this loop is vectorised.
+    match text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
+        true => *out += &serde_json::to_string(text).expect("a string is JSON"),
+        false => out.extend(["\"", text, "\""]),
+    }
 }
 
 impl Format<'_> {
@@ -39,8 +45,17 @@ impl Format<'_> {
         match schema {
             _ if is_json(schema) => {
                 let text = String::decode(input)?;
-                *out += &serde_json::from_str::<&RawValue>(&text)
-                    .map_or_else(|_| quoted(&text), ToString::to_string);
+                match serde_json::from_str::<&RawValue>(&text) {
+                    Ok(raw) => *out += raw.get(),
+                    Err(_) => quote(&text, out),
+                }
+            }
+            Schema::Str => quote(
+                str::from_utf8(input.bytes()?).map_err(|_| WireError::Invalid("String: not UTF-8"))?,
+                out,
+            ),
+            Schema::Bytes if let Some(encoding) = self.bytes => {
+                quote(&(encoding.encode)(input.bytes()?), out)
             }
             Schema::Option(_) if !bool::decode(input)? => *out += "null",
             Schema::Option(inner) => {
@@ -73,14 +88,12 @@ impl Format<'_> {
                     out.push('}');
                 }
             }
-            _ => match (schema.decode(input)?, self.bytes) {
-                (Value::Unit, _) => *out += "null",
-                (Value::Bool(yes), _) => *out += if yes { "true" } else { "false" },
-                (Value::Int(n), _) if n.unsigned_abs() < 1 << 53 => *out += &n.to_string(),
-                (Value::Int(n), _) => *out += &quoted(&n.to_string()),
-                (Value::Str(text), _) => *out += &quoted(&text),
-                (Value::Bytes(bytes), Some(encoding)) => *out += &quoted(&(encoding.encode)(&bytes)),
-                (value, _) => *out += &quoted(&schema.print(&value, self.roles)),
+            _ => match schema.decode(input)? {
+                Value::Unit => *out += "null",
+                Value::Bool(yes) => *out += if yes { "true" } else { "false" },
+                Value::Int(n) if n.unsigned_abs() < 1 << 53 => _ = write!(out, "{n}"),
+                Value::Int(n) => _ = write!(out, "\"{n}\""),
+                value => quote(&schema.print(&value, self.roles), out),
             },
         }
         Ok(())
