@@ -466,12 +466,12 @@ impl Cx<'_> {
                 Col::Check(e) => {
                     let shared = if let PExpr::Var(s) = e { shared_var(vars, *s) } else { None };
                     let (before, with) = self.reference(vars, e, shared);
-                    let equal = equal(value, &with, shared.is_some());
+                    let equal = equal(quote!(*(#value)), quote!(*(#with)), shared.is_some());
                     quote!({ #before if #equal { #inner } })
                 }
                 Col::Same(s) => {
                     let name = slot(*s);
-                    let equal = equal(value, &quote!(#name), holds_shared(vars, *s));
+                    let equal = equal(quote!(*(#value)), quote!(*#name), holds_shared(vars, *s));
                     quote!(if #equal { #inner })
                 }
                 Col::Match(pattern, slots) => {
@@ -484,7 +484,7 @@ impl Cx<'_> {
                     });
                     let same = parts.iter().zip(slots).filter(|(_, s)| !s.1).map(|(part, (s, _))| {
                         let local = slot(*s);
-                        let equal = equal(&quote!(#part), &quote!(#local), holds_shared(vars, *s));
+                        let equal = equal(quote!(*#part), quote!(*#local), holds_shared(vars, *s));
                         quote!(&& #equal)
                     });
                     let (some, none) = (quote!(::core::option::Option::Some), quote!(::core::option::Option::None));
@@ -500,9 +500,9 @@ impl Cx<'_> {
     }
 }
 
-/// Compares two references. A shared value can be compared with the user's form of it only as the left operand.
-fn equal(value: &TokenStream, other: &TokenStream, is_other_shared: bool) -> TokenStream {
-    if is_other_shared { quote!(*(#other) == *(#value)) } else { quote!(*(#value) == *(#other)) }
+/// Compares two values. A shared one can be compared with the user's form of it only as the left operand.
+fn equal(value: TokenStream, other: TokenStream, is_other_shared: bool) -> TokenStream {
+    if is_other_shared { quote!(#other == #value) } else { quote!(#value == #other) }
 }
 
 /// Builds a key tuple from the known columns.
