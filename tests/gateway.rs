@@ -129,6 +129,7 @@ fn it_follows_restarted_nodes_and_drains() {
 }
 
 #[test]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn large_bodies_take_a_bounded_memory() {
     let dir = Workdir::new();
     dir.write("d.toml", PAXOS);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-#[ignore = "compiles a crate; CI runs it"]
+#[ignore = "compiles a crate; `.ci/campaigns` runs it"]
 fn a_new_crate_works() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("made");
