@@ -23,7 +23,7 @@
 //!   `data/2/kv.toml`. If all directories of a shard are lost, the store does not start.
 //! - `--workers` may differ between starts. The nodes then get new ports, so restart any proxy that uses
 //!   `--deployment`. A killed process stops its whole shard until it has restarted. With `--memory`, nodes share
-//!   workers whenever they outnumber the cores.
+//!   workers, and leave one core to the proxy.
 //! - Each spare member slot costs a little throughput. Keep three acceptors and three replicas. A new proposer may
 //!   still be starting when `member add` returns, and a removed node needs `anabranch kv replace` before it rejoins.
 //! - With `--scaled` (the protocol `kv_scaled`), the roles `proxy` and `arbiter` are parts of proposers and acceptors,
