@@ -145,7 +145,7 @@ pub fn bank() -> Pair {
         original: ledger::protocol(),
         scaled: Scaled {
             protocol: ledger_scaled::protocol(),
-            file: "protocol = 'ledger_scaled'\n[roles.bank]\npartitions = 20",
+            file: "protocol = 'ledger_scaled'\n[roles.bank]\ninstances = 1\npartitions = 20",
         },
         workload: include_str!("../../../tests/cases/ledger.workload.toml"),
     }
