@@ -14,7 +14,7 @@ const FEW: usize = 12;
 pub enum Pairs<S, V> {
     /// A few, in no order.
     Few(Vec<(S, V)>),
-    /// More, or what is left of more. The map is not empty.
+    /// More, or what is left of more.
     Many(Box<Map<S, V>>),
 }
 
@@ -36,7 +36,7 @@ impl<S, V> Pairs<S, V> {
     /// Whether there are none.
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
-        matches!(self, Pairs::Few(rows) if rows.is_empty())
+        self.len() == 0
     }
     /// All rows, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&S, &V)> {
@@ -61,13 +61,14 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
     /// Inserts the result of `make` if the key is absent. Otherwise returns the existing value.
     #[inline(always)]
     pub fn try_insert_with(&mut self, key: S, make: impl FnOnce() -> V) -> Option<&V> {
-        if self.get(&key).is_some() {
+        let Pairs::Few(rows) = self else { return self.try_insert_among_many(key, make) };
+        if rows.iter().any(|row| row.0 == key) {
             return self.get(&key);
         }
-        match self {
-            Pairs::Few(rows) if rows.len() < FEW => rows.push((key, make())),
-            _ => self.insert_among_many(key, make()),
+        if rows.len() >= FEW {
+            return self.try_insert_among_many(key, make);
         }
+        rows.push((key, make()));
         None
     }
     /// Inserts a value, and returns the previous one.
@@ -92,7 +93,7 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
                 let at = rows.iter().position(|row| row.0 == *key)?;
                 Some(rows.swap_remove(at).1)
             }
-            Pairs::Many(_) => self.remove_among_many(key),
+            Pairs::Many(rows) => Self::remove_among_many(rows, key),
         }
     }
 
@@ -103,26 +104,18 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
         rows.get(key)
     }
     #[inline(never)]
-    fn insert_among_many(&mut self, key: S, value: V) {
-        let mut many = match std::mem::take(self) {
-            Pairs::Many(rows) => rows,
-            Pairs::Few(rows) => {
-                let mut many = Box::<Map<S, V>>::default();
-                rows.into_iter().for_each(|(key, value)| _ = many.insert(key, value));
-                many
-            }
-        };
-        many.insert(key, value);
-        *self = Pairs::Many(many);
+    fn try_insert_among_many(&mut self, key: S, make: impl FnOnce() -> V) -> Option<&V> {
+        if let Pairs::Few(rows) = self {
+            let mut many = Box::<Map<S, V>>::default();
+            rows.drain(..).for_each(|(key, value)| _ = many.insert(key, value));
+            *self = Pairs::Many(many);
+        }
+        let Pairs::Many(rows) = self else { unreachable!("the rows were just moved to a map") };
+        rows.try_insert_with(key, make)
     }
     #[inline(never)]
-    fn remove_among_many(&mut self, key: &S) -> Option<V> {
-        let Pairs::Many(rows) = self else { return None };
-        let value = rows.remove(key);
-        if rows.is_empty() {
-            *self = Pairs::default();
-        }
-        value
+    fn remove_among_many(rows: &mut Map<S, V>, key: &S) -> Option<V> {
+        rows.remove(key)
     }
 }
 
