@@ -31,7 +31,8 @@ enum Repr {
     Shared(Heap),
 }
 
-#[derive(Clone, Eq)]
+/// Its comparison and its clone are not inlined, so that those of a [`Text`] are small enough to be.
+#[derive(Eq)]
 enum Heap {
     /// Up to [`MEDIUM`] bytes, as keys have.
     Medium(Arc<str>),
@@ -49,8 +50,18 @@ impl Heap {
     }
 }
 
+impl Clone for Heap {
+    #[inline(never)]
+    fn clone(&self) -> Heap {
+        match self {
+            Heap::Medium(text) => Heap::Medium(Arc::clone(text)),
+            Heap::Long(text) => Heap::Long(Arc::clone(text)),
+        }
+    }
+}
+
 impl PartialEq for Heap {
-    #[inline]
+    #[inline(never)]
     fn eq(&self, other: &Heap) -> bool {
         let (own, other) = (self.as_str(), other.as_str());
         std::ptr::eq(own, other) || own == other
