@@ -9,6 +9,7 @@ use super::program::Program;
 use super::report::Report;
 use super::stored::Stored;
 use super::worker::Worker;
+use crate::deployment::read_file;
 use crate::exit::{Result, usage};
 use crate::generated::{checksum, has_written};
 use crate::scaling::rewrite::choose::Chosen;
@@ -90,8 +91,6 @@ impl Out {
         let (bench, chosen) = (report.bench, &report.scaled.chosen);
         let (out, Bench { original, package, .. }) = (&self.0, bench);
         let (name, plan) = (&chosen.derivation.protocol.name, &chosen.found.plan);
-        let settings = self.deployment(bench, chosen);
-        let text = deployment::text(&settings, &chosen.derivation.protocol);
         let rules = original.scaled_file(&chosen.derivation, &chosen.checked, out);
         let scaled = Some((name.as_str(), rules.as_str()));
         self.write_crate(
@@ -110,26 +109,39 @@ impl Out {
             }
             put(&plan_file, plan::file::write(plan))?;
         }
-        let mut deployment_file = out.join(format!("{name}.toml"));
-        if crate::source::read_normalized(&deployment_file).is_ok_and(|old| is_edited(&old)) {
-            println!("{} was edited, so it is left as it is", deployment_file.display());
-            deployment_file.add_extension("new");
-        }
-        put(&deployment_file, format!("{text}\n{CHECKSUM}{}\n", checksum(&text)))?;
         put(&out.join("report.html"), report.html())?;
         put(&out.join("gain.svg"), report.gain_chart())?;
         if !out.join(".gitignore").exists() {
             put(&out.join(".gitignore"), "/target\n/data-*\n")?;
         }
+        let mut settings = self.deployment(bench, chosen);
+        let mut deployment_file = out.join(format!("{name}.toml"));
+        let is_edited = crate::source::read_normalized(&deployment_file).is_ok_and(|old| is_edited(&old));
+        if is_edited {
+            keep_data(&read_file(&deployment_file)?, &mut settings);
+            println!(
+                "{} was edited, by you or by `rescale`, so it is left as it is",
+                deployment_file.display()
+            );
+            deployment_file.add_extension("new");
+        }
+        let text = deployment::text(&settings, &chosen.derivation.protocol);
+        put(&deployment_file, format!("{text}\n{CHECKSUM}{}\n", checksum(&text)))?;
         println!("{}: the report", out.join("report.html").display());
         println!(
             "{}: the scaled protocol; its header lists what was checked and assumed",
             out.join(format!("{name}.rs")).display()
         );
-        println!(
-            "{}: the deployment; the report says how it takes over the original's data",
-            deployment_file.display()
-        );
+        println!("{}: the deployment", deployment_file.display());
+        match is_edited {
+            true => println!(
+                "  It names the same data. Merge it into {name}.toml; if the plan or the partitions differ, then run `rescale`."
+            ),
+            false => println!(
+                "  It does not use the original's data directory. {}",
+                deployment::takeover(&chosen.derivation.protocol)
+            ),
+        }
         deployment::notes(&settings).iter().for_each(|note| println!("  {note}"));
         println!("\nTo run it: cd {} && cargo run --release -- deploy {name}.toml", out.display());
         if let Some(shared) = bench.sizes.hosts {
@@ -210,6 +222,16 @@ impl Out {
     }
 }
 
+/// Makes `new` name the data of `old`, a file in the same directory. Otherwise its nodes would start empty.
+fn keep_data(old: &DeploymentFile, new: &mut DeploymentFile) {
+    for key in ["installation", "name", "data_dir", "events_dir", "storage", "secret"] {
+        match old.string(&[key]) {
+            Some(value) => new.set(&[key], value),
+            None => _ = new.remove(&[key]),
+        }
+    }
+}
+
 fn is_plan(file: &Path) -> bool {
     file.to_string_lossy().ends_with(PLAN)
 }
@@ -217,4 +239,22 @@ fn is_plan(file: &Path) -> bool {
 fn is_edited(text: &str) -> bool {
     let written = text.rsplit_once(&format!("\n{CHECKSUM}"));
     written.is_none_or(|(body, recorded)| checksum(body) != recorded.trim_end())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_regenerated_deployment_names_the_data_of_the_edited_one() {
+        let parse = |text| DeploymentFile::parse(Path::new("p.toml"), text).unwrap();
+        let old = parse("name = 'shop'\ndata_dir = '../data'\nsecret = '../shop.secret'\nworkers = 2\n");
+        let mut new = parse("installation = 'shop-scaled'\ndata_dir = 'data-p'\nworkers = 16\n");
+        keep_data(&old, &mut new);
+        assert_eq!(
+            ["installation", "name", "data_dir", "secret"].map(|key| new.string(&[key])),
+            [None, Some("shop"), Some("../data"), Some("../shop.secret")]
+        );
+        assert_eq!(new.number(&["workers"]), Some(16));
+    }
 }
