@@ -22,6 +22,7 @@ pub fn shared(protocol: &'static dyn Protocol) -> Arc<dyn Protocol> {
 
 /// Looks up a protocol by name.
 pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol> {
+    const OWN_CRATE: &str = "for your own protocols, run `cargo run --` in their crate, or `cargo anabranch` for `verify` and `bench`";
     protocols.iter().copied().find(|p| p.name == name).ok_or_else(|| {
         let all: Vec<&str> = protocols.iter().map(|p| p.name).collect();
         let help = match all.is_empty() {
@@ -30,9 +31,9 @@ pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol>
                 not a file; `anabranch new` creates a crate for the file's rules"
                     .to_string()
             }
-            true => "to use the protocols of your own crate, run `cargo anabranch` in that crate".to_string(),
+            true => OWN_CRATE.to_string(),
             false => {
-                format!("available protocols: {}; in your own crate, use `cargo anabranch`", all.join(", "))
+                format!("available protocols: {}; {OWN_CRATE}", all.join(", "))
             }
         };
         usage(format!("this program has no protocol `{name}`\n  help: {help}"))

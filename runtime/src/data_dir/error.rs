@@ -2,6 +2,7 @@
 
 use super::checks::{FENCING_COORDINATOR, ORIGIN, SUPERSEDED, copy_mark};
 use super::nodes::WITH_REPLICAS;
+use crate::deploy::replicas::replica_of;
 use crate::wal::{LogError, OpenError};
 use anabranch_core::disk::DiskError;
 use anabranch_core::wal::RebuildError;
@@ -128,10 +129,11 @@ impl fmt::Display for StoreError {
                 "the node's state is gone: {} is empty, but the node has run before, and starting with \
                  empty state may lose acknowledged writes\n  \
                  help: if the volume is not mounted, mount it. If the data directory is lost, run \
-                 `anabranch replace DEPLOYMENT {node}`\n  \
+                 `anabranch replace DEPLOYMENT {}`\n  \
                  help: restore a copy only if it has the node's last write. Copy it next to the data \
                  directory, then rename it into place",
-                node_dir.display()
+                node_dir.display(),
+                to_replace(node)
             ),
             StoreError::NotFounded { node, data_dir, removed } => {
                 write!(
@@ -140,8 +142,9 @@ impl fmt::Display for StoreError {
                      empty may lose acknowledged writes\n  \
                      help: for the first start of a deployment or role, run `anabranch init DEPLOYMENT` on each host\n  \
                      help: if the volume is not mounted, mount it. If the data is lost, run `anabranch replace \
-                     DEPLOYMENT {node}`. To add shards or partitions, run `anabranch rescale OLD --to NEW`",
-                    data_dir.display()
+                     DEPLOYMENT {}`. To add shards or partitions, run `anabranch rescale OLD --to NEW`",
+                    data_dir.display(),
+                    to_replace(node)
                 )?;
                 let renamed = "has data here, and this version has no such role: if it was renamed, give it its old name";
                 removed.iter().try_for_each(|role| write!(f, "\n  help: `{role}` {renamed}"))
@@ -168,16 +171,18 @@ impl fmt::Display for StoreError {
             StoreError::Copied { node, node_dir } => write!(
                 f,
                 "{} is a copy that was not made after a graceful stop, so it may lack acknowledged writes\n  \
-                 help: run `anabranch replace DEPLOYMENT {node}`, if the node can recover from others\n  \
+                 help: run `anabranch replace DEPLOYMENT {}`, if the node can recover from others\n  \
                  help: only if the node has not run since the copy was made, as when a directory is moved after a \
                  crash, confirm that by removing the file `{}` from it",
                 node_dir.display(),
+                to_replace(node),
                 crate::wal::in_use::FILE
             ),
             StoreError::Diverged(node) => write!(
                 f,
                 "its state machine has diverged from those of the majority\n  \
-                 help: run `anabranch replace DEPLOYMENT {node}`, and let the node catch up"
+                 help: run `anabranch replace DEPLOYMENT {}`, and let the node catch up",
+                to_replace(node)
             ),
             StoreError::KeysChanged(name) => write!(
                 f,
@@ -289,10 +294,11 @@ impl fmt::Display for StoreError {
                 f,
                 "{} is not the data directory that the node has used here: this directory was last used \
                  elsewhere, perhaps in a copy of this deployment or in another one with the same name\n  \
-                 help: put the right data directory here, or run `anabranch replace DEPLOYMENT {node}`\n  \
+                 help: put the right data directory here, or run `anabranch replace DEPLOYMENT {}`\n  \
                  help: only if this directory has served in this same deployment ever since (for example, \
                  the node moved away and back), remove the file `{ORIGIN}` from it",
-                node_dir.display()
+                node_dir.display(),
+                to_replace(node)
             ),
             StoreError::Data(node_dir, error) => {
                 write!(f, "the `data_dir` {} cannot be used: {error}", node_dir.display())
@@ -301,8 +307,13 @@ impl fmt::Display for StoreError {
     }
 }
 
+/// The name that `replace` takes for a node. It replaces a replica together with its parts.
+fn to_replace(node: &str) -> &str {
+    replica_of(node).unwrap_or(node)
+}
+
 fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, node_dir: &Path) -> fmt::Result {
-    if let Some(replica) = crate::deploy::replicas::replica_of(node) {
+    if let Some(replica) = replica_of(node) {
         return write!(
             f,
             "{} is outdated: {replica} has been removed from its group, or has run with later data\n  \
@@ -347,5 +358,25 @@ impl From<OpenError> for StoreError {
 impl From<DiskError> for StoreError {
     fn from(error: DiskError) -> StoreError {
         OpenError::from(error).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remedy_for_a_part_of_a_replica_names_the_replica() {
+        let (node, path) = (|| "office.0a.proposer".to_string(), PathBuf::new);
+        for error in [
+            StoreError::Gone { node: node(), node_dir: path() },
+            StoreError::NotFounded { node: node(), data_dir: path(), removed: None },
+            StoreError::Copied { node: node(), node_dir: path() },
+            StoreError::Diverged(node()),
+            StoreError::Foreign { node: node(), node_dir: path() },
+            StoreError::Superseded { node: node(), by: "office.0b".into(), node_dir: path() },
+        ] {
+            assert!(error.to_string().contains("replace DEPLOYMENT office.0a`"), "{error}");
+        }
     }
 }

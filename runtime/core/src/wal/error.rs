@@ -72,7 +72,10 @@ impl fmt::Display for OpenError {
                     false if (deployment, &found.protocol) == (&expected.deployment, protocol) => {
                         f.write_str("start each node with its own data directory")
                     }
-                    false => f.write_str("give each deployment a `data_dir` of its own"),
+                    false => f.write_str(
+                        "if `rescale` has converted the data, use the new program and deployment file; otherwise give each \
+                         deployment a `data_dir` of its own",
+                    ),
                 }
             }
         }
