@@ -42,7 +42,7 @@ pub fn cpu(context: &mut Context<'_>) -> Result<()> {
     let workload = format!("[[request]]\nname = 'submit'\nargs.command = {command}");
     let deployment = Deployment::local(in_rust::protocol(), &[3, 3, 3]);
     let setups = [on_three_hosts(in_rust::protocol(), deployment, workload), store_in_rules(1)];
-    let title = "`replicas = 3`: CPU time of all node processes per write (required: 1×; target: 0.6×)";
+    let title = "`replicas = 3`: CPU time of all node processes per write";
     workers::cpu_of(context, [title, "`replicate!`", "`replicas`", "Ratio"], setups)
 }
 
@@ -77,7 +77,7 @@ pub fn against_etcd(context: &mut Context<'_>) -> Result<()> {
     context.findings.measurements.push(json!({ "etcd_endpoints": best.1, "etcd_rules_ratio": rounds }));
     let of = |i: usize| median(rounds.iter().map(|round| round[i]).collect()).unwrap_or_default();
     context.findings.row(
-        "`replicas = 3`: writes per second of 256 clients (required: 5× etcd; target: 15×)",
+        "`replicas = 3`: writes per second of 256 clients",
         [("etcd", thousands(of(0))), ("`replicas`", thousands(of(1))), ("Ratio", format!("{:.1}×", of(2)))],
     );
     Ok(())

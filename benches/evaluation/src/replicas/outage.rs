@@ -37,8 +37,7 @@ enum Event {
     Join,
 }
 
-const FAILOVER: &str =
-    "`replicas = 3`: no response to 32 clients (required: 1 s with 100,000 rows; target: 0.4 s)";
+const FAILOVER: &str = "`replicas = 3`: no response to 32 clients";
 
 pub fn failover(context: &mut Context<'_>) -> Result<()> {
     let (killed, paused) = (Event::Signal(Signal::SIGKILL), Event::Signal(Signal::SIGSTOP));
@@ -62,7 +61,7 @@ pub fn cut_off(context: &mut Context<'_>) -> Result<()> {
 pub fn handover(context: &mut Context<'_>) -> Result<()> {
     let events =
         [("The primary gets SIGTERM", Event::Signal(Signal::SIGTERM)), ("A replica joins", Event::Join)];
-    run(context, "`replicas = 3`: no response to 4 clients (target: 50 ms)", 4, &events)
+    run(context, "`replicas = 3`: no response to 4 clients", 4, &events)
 }
 
 /// The filters that drop all packets of the first replica, which listens at `port`.
