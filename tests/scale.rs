@@ -208,11 +208,10 @@ fn setup_requests_must_succeed() {
     let dir = Dir::new("setup");
     let bench = |second: &str| {
         let put = "args.command = { variant = 'Put', fields = [{ uniform = 100 }] }";
-        dir.write(
-            "w.toml",
-            &format!("[[setup]]\nname = 'submit'\n{put}\n[[setup]]\nname = '{second}'\n{put}\n"),
-        );
-        dir.run("bench multi_paxos --workload w.toml --clients 4 --duration 0.2")
+        let setup = format!("[[setup]]\nname = 'submit'\n{put}\n[[setup]]\nname = '{second}'\n{put}\n");
+        // The default requests include random commands as reads, so a short run may have mostly refusals.
+        dir.write("w.toml", &format!("{setup}[[request]]\nname = 'submit'\n"));
+        dir.run("bench multi_paxos --workload w.toml --clients 4 --duration 1")
     };
     bench("submit").is(0, "op/s");
     bench("read").is(3, "of `read` to `multi_paxos` was refused: \"this command may");
