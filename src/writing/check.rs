@@ -118,10 +118,11 @@ fn diagnose(file: &Path, text: &Text<'_>) -> Found {
         outcome
             .diagnostics
             .retain(|d| d.severity == Severity::Error || !crate::generated::has_written(text.whole));
-        // Some errors are found only during code generation.
+        // Other subcommands accept a wrong placement, so that `verify` can show its effect.
         let Some(p) = &outcome.protocol else { continue };
         let later = |p: &Protocol| {
             let mut found = codegen::generate(p, &Default::default()).err().unwrap_or_default();
+            found.extend(anabranch_lang::placement::check(p));
             if !source::is_bare(text.whole) {
                 found.extend(anabranch_lang::check::scope::unknown(p));
             }

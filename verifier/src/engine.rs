@@ -126,6 +126,13 @@ pub trait Engine {
     /// successful tick, and all of it counts as carried over. The incarnation increases by one, and timers restart.
     fn crash(&mut self);
 
+    /// Like [`Engine::crash`], but these durable tables have other rows afterwards. Returns false if the engine does not
+    /// support this.
+    fn recover(&mut self, durable: &Facts) -> bool {
+        let _ = durable;
+        false
+    }
+
     /// Makes a tick fail with [`endless`] when a relation exceeds `rows` rows. Returns false if the engine does not
     /// support this. Such an engine must not be given an input on which the reference interpreter hit the limit.
     fn bound(&mut self, rows: usize) -> bool {
@@ -134,7 +141,7 @@ pub trait Engine {
     }
 
     /// Makes a tick fail on an arithmetic error ([`arithmetic_error`]). The interpreter detects only those that
-    /// stop the node anyway, and the executor none in views.
+    /// stop the node anyway, and in views the executor does so too.
     fn insist(&mut self) {}
 }
 
@@ -166,14 +173,23 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub fn broken(self, p: &Protocol) -> Broken {
-        let rule = p.rules.iter().find(|rule| nested_exprs(rule).iter().any(|e| e.leaf == self.leaf));
-        let rule = rule.map_or("a rule".into(), |rule| format!("`{}`", rule_text(p, rule).trim()));
+        let rule = rule_with(p, self.leaf);
         if self.stops {
             anabranch_core::arith::stopped(&rule)
         } else {
             Broken { message: arithmetic_error(&rule) }
         }
     }
+}
+
+/// The error for an overflow in a rule without an event that has lasted to the end of a macro-step.
+pub(crate) fn lasting_overflow(p: &Protocol, leaf: LeafId) -> Broken {
+    anabranch_core::arith::Overflows::failure(&rule_with(p, leaf))
+}
+
+fn rule_with(p: &Protocol, leaf: LeafId) -> String {
+    let rule = p.rules.iter().find(|rule| nested_exprs(rule).iter().any(|e| e.leaf == leaf));
+    rule.map_or("a timer".into(), |rule| format!("`{}`", rule_text(p, rule).trim()))
 }
 
 /// Whether a tick failed with [`endless`].

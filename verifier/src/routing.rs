@@ -25,7 +25,7 @@ pub fn partitions(
     let role = relation.role.expect("messages and tables belong to a role");
     let count = layout.roles[role.index()].partitions.max(1);
     let by = match &relation.routing {
-        None => return vec![0],
+        None | Some(Routing::Own) => return vec![0],
         Some(Routing::All) => return (0..count).collect(),
         // A routing expression that fails, as on an arithmetic error, routes by 0.
         Some(Routing::By(e)) => value(protocol, leaves, layout, rel, e, row)
@@ -72,7 +72,8 @@ pub(crate) fn receivers(
         .collect()
 }
 
-fn value(
+/// The value of an expression over the columns of a row.
+pub(crate) fn value(
     protocol: &Protocol,
     leaves: &dyn Leaves,
     layout: &std::sync::Arc<Layout>,
@@ -90,7 +91,7 @@ fn value(
     // A routing expression reads only the row's columns, so any environment will do.
     let position = NodePosition { role: 0, instance: 0, partition: 0 };
     let env = Env { layout: layout.clone(), position, params: Default::default() };
-    leaves.eval(e.leaf.0, &values, &env)
+    leaves.eval(e.leaf.0, &values, &env).ok()
 }
 
 /// The name of a node, or of a client; clients are numbered after the nodes.

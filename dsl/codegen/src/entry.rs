@@ -33,6 +33,11 @@ fn code_or_errors(
         tokens
     };
     let Some(protocol) = &outcome.protocol else { return failed(&outcome.diagnostics) };
+    let mut misplaced = anabranch_lang::placement::check(protocol);
+    if !misplaced.is_empty() {
+        outcome.locate(&mut misplaced, anabranch_lang::placement::check);
+        return failed(&misplaced);
+    }
     generate_with(protocol, options, probed, Some(&outcome)).unwrap_or_else(|mut errors| {
         outcome.locate(&mut errors, |twin| generate(twin, &Options::default()).err().unwrap_or_default());
         failed(&errors)

@@ -54,6 +54,7 @@ pub mod fresh;
 pub mod expand;
 pub mod file;
 pub mod fmt;
+pub mod placement;
 #[doc(hidden)]
 pub mod plan;
 

@@ -29,11 +29,10 @@ fn an_error_that_cancels_all_effects_of_its_input_stops_nothing() {
         "on turn(req), pay(req, k, n), purse(k, have) { purse(k, have - n) <+; reply pay(req, true) <~; }",
         "event rest(req, 5 - n) <= pay(req, _, n); log(n) <= rest(_, n); reply pay(req, true) <~ rest(req, _);
          refuse pay(req, 0) <~ pay(req, ..), !rest(req, _);",
-        "event rest(req, 5 - n) <= pay(req, _, n); log(k) <= pay(req, k, _), rest(req, _); reply pay(req, false) <~ pay(req, ..), !rest(req, _);",
         "log(n - 1) <= pay(_, 0, n); reply pay(req, true) <~ pay(req, k, _), if k != 0;",
         "log(rest) <= pay(_, _, n), let rest = 5 - n; reply pay(req, true) <~ pay(req, _, m), let _ = 5 - m;",
         "reply pay(req, sum(n) > 0) <~ pay(req, ..), purse(_, n);",
-        &format!("seen(n - 1) <= pay(_, _, n); view less(n - 1) <= log(n); {REPLY}"),
+        &format!("seen(n - 1) <= pay(_, _, n); view less(n / 2) <= log(n); {REPLY}"),
         &format!("log(or_cancel!(n - 1)) <= pay(_, _, n); {REPLY}"),
     ] {
         assert_eq!(judge(rules), (false, String::new()), "{rules}");
@@ -52,6 +51,9 @@ fn an_error_that_would_cancel_some_effects_stops_the_node() {
         "log(n) <= pay(_, _, n); reply pay(req, n * 2 > 9) <~ pay(req, _, n);",
         "event by(n: u64); by(k) <= pay(_, k, _); by(n) <= pay(_, _, n); log(5 - n) <= by(n);",
         "event large(req) <= pay(req, k, n), if k + n > 9; log(n) <= pay(req, _, n), !large(req);",
+        "event rest(req, 5 - n) <= pay(req, _, n); log(k) <= pay(req, k, _), rest(req, _); reply pay(req, false) <~ pay(req, ..), !rest(req, _);",
+        "event price(req => n * 2) <= pay(req, _, n); on pay(req, ..) { log(price[req].unwrap_or(0)) <=; reply pay(req, true) <~; }",
+        "event over(req) <= pay(req, k, n), if k + n > 9; reply pay(req, true) <~ pay(req, ..), !over(req); refuse pay(req, 0) <~ over(req);",
         "log(n) <= pay(_, _, n); purse(n, n + 1) <+ new log(n);",
     ] {
         assert_eq!(judge(rules), (true, "arithmetic".into()), "{rules}");

@@ -7,6 +7,7 @@ mod diagnostics;
 mod effects;
 mod facts;
 mod modules;
+mod placement;
 mod print;
 mod programs;
 mod protocols;

@@ -52,7 +52,9 @@ fn comparisons_with_known_values_are_bounds() {
     ] {
         assert_eq!(range("k, s, a", &format!("t(q, k, s, a), if {condition}")), expected, "{condition}");
     }
-    assert_eq!(range("s", "let y = f(x), old t(_, _, s, _), if s > y"), "size q key>");
+    assert_eq!(range("s", "let y = f(x), old t(_, _, s, _), if s > y as u64"), "size q key>");
+    // The user's `PartialOrd` with another type need not follow the column's order.
+    assert_eq!(range("s", "let y = f(x), old t(_, _, s, _), if s > y"), "");
 }
 
 #[test]

@@ -71,7 +71,8 @@ fn complaints(text: &str, expected: Option<&str>) -> Vec<(usize, String)> {
     let outcome = parse_str(text);
     let mut found = Vec::new();
     let mut seen = false;
-    for d in outcome.diagnostics.iter().filter(|d| d.code != "unused") {
+    let misplaced = Vec::from_iter(outcome.protocol.iter().flat_map(anabranch_lang::placement::check));
+    for d in outcome.diagnostics.iter().chain(&misplaced).filter(|d| d.code != "unused") {
         if expected == Some(d.code) {
             seen = true;
             continue;

@@ -51,7 +51,7 @@ fn the_language_is_layered() {
     assert_layered(
         "dsl/lang/src",
         "diag components names token expr layout substitute ir print syntax resolve strata effects keys check driver fresh expand \
-         facts file fmt plan",
+         facts file fmt placement plan",
     );
 }
 

@@ -192,7 +192,7 @@ fn thunks_evaluate_the_programs_expressions() {
     let payload = |text: &'static [u8]| [Value::Bytes(Bytes::from_static(text))];
     // Only `acceptable(&payload)` depends on the payload; constants need no values.
     let all = |text: &'static [u8]| -> Vec<Option<Value>> {
-        (0..200).map(|leaf| protocol.leaves().eval(leaf, &payload(text), &env)).collect()
+        (0..200).map(|leaf| protocol.leaves().eval(leaf, &payload(text), &env).ok()).collect()
     };
     let (no, yes) = (all(b"no"), all(b"yes"));
     let differ: Vec<_> = no

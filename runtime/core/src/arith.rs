@@ -14,21 +14,43 @@
 //! A macro does not know types, so autoref specialization selects the types to check. The by-value methods of [`Two`]
 //! ([`Checks`]) take precedence over the by-reference ones ([`Passes`]), which exist for every type and do nothing.
 
+mod overflows;
+
+pub use overflows::Overflows;
+
 use crate::data::Bytes;
 use crate::node::Broken;
 use std::cell::{Cell, RefCell};
 use std::slice::SliceIndex;
 use std::time::Duration;
 
+/// The kind of an arithmetic error.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Error {
+    /// The result does not fit its type.
+    Overflow,
+    /// There is no result: a division has failed, or an index is out of range.
+    Undefined,
+}
+
 /// Records whether an operation in an expression had an arithmetic error.
 #[derive(Debug, Default)]
 pub struct Fault(Cell<u32>);
 
 impl Fault {
-    /// Records an arithmetic error.
+    /// The bit that is set if the first error was an overflow. The other bits count.
+    const OVERFLOW: u32 = 1 << 31;
+
+    /// Records an arithmetic error, unless there has been one.
     #[cold]
-    pub fn note(&self) {
-        self.0.set(self.0.get().max(1));
+    pub fn note(&self, error: Error) {
+        if !self.is_noted() {
+            self.0.set(if error == Error::Overflow { Fault::OVERFLOW | 1 } else { 1 });
+        }
+    }
+    /// The first error of an expression that has failed. An index fails without being recorded.
+    pub fn error(&self) -> Error {
+        if self.0.get() & Fault::OVERFLOW == 0 { Error::Undefined } else { Error::Overflow }
     }
     /// Whether an arithmetic error was recorded.
     #[inline(always)]
@@ -45,7 +67,7 @@ impl Fault {
         if self.is_noted() {
             self.0.set(self.0.get() + 1);
             assert!(
-                self.0.get() < 1 << 28,
+                self.0.get() & !Fault::OVERFLOW < 1 << 28,
                 "an iterator or loop cannot end because of an arithmetic error (overflow or division by zero)"
             );
         }
@@ -285,7 +307,8 @@ impl<A> Passes for &One<'_, A> {}
 #[inline(always)]
 fn guard<B: Operand>(has_value: bool, right: &mut B, by: &'static B::Int, fault: &Fault) {
     if !has_value {
-        fault.note();
+        // Only a divisor is replaced by 1.
+        fault.note(if by.bits() == Some(1) { Error::Undefined } else { Error::Overflow });
         right.put(by);
     }
 }
@@ -309,7 +332,11 @@ impl<A: Operand, B: Operand<Int = A::Int>> Checks for Two<'_, A, B> {
     }
     #[inline(always)]
     fn may_align(self, fault: &Fault) {
-        guard(self.0.int().aligns(self.1.int()), self.1, A::Int::ONE, fault);
+        let aligns = self.0.int().aligns(self.1.int());
+        if !aligns && self.1.int().bits() != Some(0) {
+            fault.note(Error::Overflow);
+        }
+        guard(aligns, self.1, A::Int::ONE, fault);
     }
 }
 impl<A: Operand> Checks for One<'_, A> {
@@ -322,13 +349,13 @@ impl<A: Operand> Checks for One<'_, A> {
 impl Checks for Two<'_, Duration, Duration> {
     fn may_add(self, fault: &Fault) {
         if self.0.checked_add(*self.1).is_none() {
-            fault.note();
+            fault.note(Error::Overflow);
             *self.1 = Duration::ZERO;
         }
     }
     fn may_sub(self, fault: &Fault) {
         if self.0.checked_sub(*self.1).is_none() {
-            fault.note();
+            fault.note(Error::Overflow);
             *self.1 = Duration::ZERO;
         }
     }

@@ -3,7 +3,7 @@
 //! Generated code holds only the tables. Code that builds each description in place takes far longer to compile.
 
 use crate::data::Schema;
-use crate::node::{MessageInfo, TableInfo, TableRouting, TimerInfo};
+use crate::node::{Equation, MessageInfo, TableInfo, TableRouting, TimerInfo};
 
 /// The names of columns, each with the function that gives its schema.
 pub type Columns = &'static [(&'static str, fn() -> Schema)];
@@ -33,10 +33,20 @@ pub fn timers(all: &[Relation]) -> Vec<TimerInfo> {
     all.iter().map(|&(name, tag, role, of)| TimerInfo { name, tag, role, columns: columns(of) }).collect()
 }
 
-/// Describes tables and views. Each comes with whether it is durable, whether it is a ghost, and its routing.
-pub fn tables(all: &[(Relation, bool, bool, TableRouting)]) -> Vec<TableInfo> {
-    let info = |&((name, tag, role, of), durable, ghost, routing): &(Relation, bool, bool, TableRouting)| {
-        TableInfo { name, tag, role, durable, ghost, routing, columns: columns(of) }
+/// A table or view, whether it is durable, whether it is a ghost, its routing and its equations.
+type Table = (Relation, bool, bool, TableRouting, &'static [Equation]);
+
+/// Describes tables and views.
+pub fn tables(all: &[Table]) -> Vec<TableInfo> {
+    let info = |&((name, tag, role, of), durable, ghost, routing, equations): &Table| TableInfo {
+        name,
+        tag,
+        role,
+        durable,
+        ghost,
+        routing,
+        equations,
+        columns: columns(of),
     };
     all.iter().map(info).collect()
 }

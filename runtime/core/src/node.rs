@@ -615,8 +615,8 @@ pub struct Env {
 #[doc(hidden)]
 pub trait Leaves: Send + Sync {
     /// Evaluates an expression. `values` holds its variables in the order of `ir::Expr::vars`, then its holes. A `for`
-    /// expression gives a list. Returns `None` on an arithmetic error, such as an overflow.
-    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Option<Value>;
+    /// expression gives a list.
+    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Result<Value, crate::arith::Error>;
     /// Matches a nested pattern. Returns the values of its variables in order, or `Some(None)` if it does not match.
     fn matches(&self, leaf: u32, value: &Value, env: &Env) -> Option<Option<Vec<Value>>>;
     /// Creates a state machine, given its index in the IR.

@@ -179,8 +179,8 @@ fn the_verifier_calculates_as_compiled_rules_do() {
             let given: Vec<Value> = expr.vars.iter().map(variable).collect();
             let expected = compiled.leaves().eval(expr.leaf.0, &given, &env);
             let found = source.eval(expr.leaf.0, &given, &env);
-            values += usize::from(expected.is_some());
-            errors += usize::from(expected.is_none());
+            values += usize::from(expected.is_ok());
+            errors += usize::from(expected.is_err());
             if found != expected {
                 let example = format!("a = {a:?}, b = {b:?}: compiled {expected:?}, from source {found:?}");
                 differences.entry((&request.name, case)).or_insert(example);

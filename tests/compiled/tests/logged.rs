@@ -87,7 +87,7 @@ anabranch::protocol! {
     }
     at worker {
         durable event worked(x: u64);
-        durable table times(x: u64 => n: u64);
+        durable table times(x: u64 => n: u64) routed to partition;
         worked(x) <= work(_, x);
         times(x, 1) <= work(_, x), !old times(x, _);
         times(x, n + 1) <+ work(_, x), old times(x, n);
@@ -121,7 +121,7 @@ anabranch::protocol! {
     at node {
         durable event took(x: u64);
         durable event worked(x: u64);
-        durable table times(x: u64 => n: u64);
+        durable table times(x: u64 => n: u64) routed to partition;
         on put(req, x) { took(x) <=; work(x, 40) @ me <~; reply put(req) <~; }
         work(x, left - 1) @ me <~ work(x, left), if left > 0;
         on work(x, 0) {

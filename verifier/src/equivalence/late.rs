@@ -36,6 +36,7 @@ pub fn late(p: &Protocol) -> Option<Protocol> {
             durable: false,
             ghost: false,
             routing: None,
+            equations: Vec::new(),
             delivery: Delivery::default(),
             replicated: false,
             call: None,

@@ -8,6 +8,7 @@ use super::run::{self, EvalContext, Stop};
 use super::symbol::{IGNORED_ROUTE_BITS, Interpretation};
 use super::tree::Tree;
 use super::ty::Ty;
+use anabranch_core::arith::Error;
 use anabranch_core::machine::ErasedMachine;
 use anabranch_core::node::{Env, Leaves};
 use anabranch_core::value::Value;
@@ -208,7 +209,9 @@ fn take(about: &ParseContext<'_>) -> (Closed, Vec<Unsupported>) {
     for relation in &protocol.relations {
         walk.vars.clear();
         walk.me = relation.role.map(me);
-        if let Some(Routing::By(e) | Routing::To(e)) = &relation.routing {
+        let routing =
+            if let Some(Routing::By(e) | Routing::To(e)) = &relation.routing { Some(e) } else { None };
+        for e in routing.into_iter().chain(&relation.equations) {
             for column in &relation.columns {
                 walk.bind(&column.name, &Ty::parse(&column.ty, protocol));
             }
@@ -306,23 +309,23 @@ pub fn usual(ty: &Tokens, protocol: &Protocol) -> Value {
 }
 
 impl Leaves for Closed {
-    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Option<Value> {
+    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Result<Value, Error> {
         let scene = EvalContext { env, reading: &self.reading };
-        let leaf = self.exprs.get(&leaf)?;
+        let leaf = self.exprs.get(&leaf).ok_or(Error::Undefined)?;
         match run::eval(&leaf.tree, &mut values.to_vec(), &scene) {
             Ok(value) | Err(Stop::Return(value)) => match (&leaf.want, &value) {
-                (Ty::Int(width), Value::Int(n)) if !width.holds(*n) => None,
-                _ => Some(value),
+                (Ty::Int(width), Value::Int(n)) if !width.holds(*n) => Err(Error::Overflow),
+                _ => Ok(value),
             },
-            Err(Stop::Nothing) => None,
+            Err(Stop::Nothing(error)) => Err(error),
             // Compiled code would panic here. Return a symbol, so that equal arguments behave the same.
             Err(Stop::Panic) if self.total => {
                 if let Ok(mut panics) = self.panics.lock() {
                     panics.insert(leaf.text.clone());
                 }
-                Some(self.reading.concrete_value(&leaf.ty, &self.reading.symbol(&leaf.text, values.to_vec())))
+                Ok(self.reading.concrete_value(&leaf.ty, &self.reading.symbol(&leaf.text, values.to_vec())))
             }
-            Err(Stop::Fault) if self.total => Some(self.reading.guess(&leaf.ty, &leaf.text, values.to_vec())),
+            Err(Stop::Fault) if self.total => Ok(self.reading.guess(&leaf.ty, &leaf.text, values.to_vec())),
             Err(_) => panic!("`{}` cannot be evaluated on {values:?}", leaf.text),
         }
     }

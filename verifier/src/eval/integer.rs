@@ -6,6 +6,7 @@
 use super::run::{Done, Stop};
 use super::tree::{Method, Op};
 use super::ty::Width;
+use anabranch_core::arith::Error;
 use anabranch_core::data::Data;
 use anabranch_core::value::Value;
 
@@ -67,7 +68,15 @@ pub(super) fn not(a: &Value, width: Option<Width>) -> Done {
 /// `-a`. The operand of the literal `i128::MIN` is above `i128::MAX`.
 pub(super) fn negate(a: &Value, width: Option<Width>) -> Done {
     let negated = if let Value::Int(n) = a { n.checked_neg() } else { 0_i128.checked_sub_unsigned(bits(a)?) };
-    negated.filter(|n| width.is_none_or(|width| width.holds(*n))).map(Value::Int).ok_or(Stop::Nothing)
+    negated
+        .filter(|n| width.is_none_or(|width| width.holds(*n)))
+        .map(Value::Int)
+        .ok_or(Stop::Nothing(Error::Overflow))
+}
+
+/// The error of an operation that has no result.
+pub(super) fn failure(op: Op) -> Stop {
+    Stop::Nothing(if matches!(op, Op::Div | Op::Rem) { Error::Undefined } else { Error::Overflow })
 }
 
 /// `a.checked_add(b)` and the like, for `+ - * / %`.
@@ -109,14 +118,14 @@ pub(super) fn binary(op: Op, a: &Value, b: &Value, known: Option<Width>) -> Done
         Op::BitXor => bits(a)? ^ bits(b)?,
         Op::Shl | Op::Shr => {
             let most = known.map_or(64, |width| u128::from(width.bits));
-            let by = Some(bits(b)?).filter(|by| *by < most).ok_or(Stop::Nothing)?;
+            let by = Some(bits(b)?).filter(|by| *by < most).ok_or(Stop::Nothing(Error::Overflow))?;
             match (op, a) {
                 (Op::Shl, _) => bits(a)? << by,
                 (_, Value::Int(n)) => (*n >> by) as u128,
                 _ => bits(a)? >> by,
             }
         }
-        _ => return checked(op, a, b, width)?.ok_or(Stop::Nothing),
+        _ => return checked(op, a, b, width)?.ok_or(failure(op)),
     };
     Ok(wrap(result, width))
 }
@@ -129,7 +138,7 @@ pub(super) fn method(method: Method, a: &Value, b: &Value, known: Option<Width>)
         return Err(Stop::Fault);
     }
     let width = width_of(known, a, b);
-    let exact = |op: Op| checked(op, a, b, width)?.ok_or(Stop::Nothing);
+    let exact = |op: Op| checked(op, a, b, width)?.ok_or(failure(op));
     let option = |op: Op| checked(op, a, b, width).map(|n| Value::Option(n.map(Box::new)));
     let saturating = |op: Op, downwards: bool| {
         checked(op, a, b, width)
@@ -159,12 +168,12 @@ pub(super) fn method(method: Method, a: &Value, b: &Value, known: Option<Width>)
             width,
         )),
         Pow => {
-            let exponent = u32::try_from(y).map_err(|_| Stop::Nothing)?;
+            let exponent = u32::try_from(y).map_err(|_| Stop::Nothing(Error::Overflow))?;
             let power = match width {
                 U128 => x.checked_pow(exponent).map(|n| n.to_value()),
                 _ => (x as i128).checked_pow(exponent).map(Value::Int),
             };
-            power.filter(|n| fits(n, width)).ok_or(Stop::Nothing)
+            power.filter(|n| fits(n, width)).ok_or(Stop::Nothing(Error::Overflow))
         }
         _ => Err(Stop::Fault),
     }

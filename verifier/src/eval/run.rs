@@ -5,6 +5,7 @@ use super::steps;
 use super::symbol::{Interpretation, is_symbol};
 use super::tree::{Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
+use anabranch_core::arith::Error;
 use anabranch_core::node::{Env, instance_of, partition_of};
 use anabranch_core::value::Value;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub enum Stop {
     /// A panic, such as `unwrap` on `None`.
     Panic,
     /// An arithmetic error: an overflow, a division by zero, or an index out of range.
-    Nothing,
+    Nothing(Error),
     /// `return`.
     Return(Value),
 }
@@ -68,11 +69,11 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &EvalContext<'_>) -> Don
             match list {
                 Value::List(items) => {
                     let index = usize::try_from(int(&index, scene)?).map_err(|_| Stop::Fault)?;
-                    items.get(index).ok_or(Stop::Nothing)?.clone()
+                    items.get(index).ok_or(Stop::Nothing(Error::Undefined))?.clone()
                 }
                 Value::Bytes(bytes) => {
                     let index = usize::try_from(int(&index, scene)?).map_err(|_| Stop::Fault)?;
-                    Value::Int((*bytes.get(index).ok_or(Stop::Nothing)?).into())
+                    Value::Int((*bytes.get(index).ok_or(Stop::Nothing(Error::Undefined))?).into())
                 }
                 list if is_symbol(&list) => scene.reading.symbol("[]", vec![list, index]),
                 _ => return Err(Stop::Fault),
@@ -226,7 +227,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &EvalContext<'_>) -> Don
             match result {
                 Ok(value) | Err(Stop::Return(value)) => value,
                 // The function panics or exceeds the evaluator's abilities. It always does so for these arguments.
-                Err(Stop::Fault | Stop::Panic | Stop::Nothing) => {
+                Err(Stop::Fault | Stop::Panic | Stop::Nothing(_)) => {
                     scene.reading.guess(&function.output, &function.name, arguments)
                 }
             }
@@ -336,7 +337,7 @@ fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &EvalContex
         (Value::Int(_), _) | (_, Value::Int(_)) => Ok(int(a, scene)?.cmp(&int(b, scene)?)),
         _ => Ok(a.cmp(b)),
     };
-    let time = |time: Option<Duration>| time.map(Value::Duration).ok_or(Stop::Nothing);
+    let time = |time: Option<Duration>| time.map(Value::Duration).ok_or(integer::failure(op));
     match (op, a, b) {
         (Op::Add, Value::Duration(a), Value::Duration(b)) => time(a.checked_add(*b)),
         (Op::Sub, Value::Duration(a), Value::Duration(b)) => time(a.checked_sub(*b)),
@@ -583,7 +584,7 @@ fn of_list(
         // Compiled rules do not guard this sum: where it overflows, it panics.
         Sum => items.iter().try_fold(Value::Int(0), |sum, item| {
             match integer::binary(Op::Add, &sum, &number(item, scene)?, width) {
-                Err(Stop::Nothing) => Err(Stop::Panic),
+                Err(Stop::Nothing(_)) => Err(Stop::Panic),
                 sum => sum,
             }
         }),

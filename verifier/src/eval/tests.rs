@@ -106,7 +106,7 @@ fn value(e: &str, x: u64, reading: u64) -> Value {
     let env = Env { layout: Layout::of(&[1]).into(), position, params: BTreeMap::new() };
     let Head::Reply { args, .. } = &protocol.rules[1].head else { panic!("the second rule answers") };
     let values: Vec<Value> = args[0].vars.iter().map(|_| Value::Int(i128::from(x))).collect();
-    closed.eval(args[0].leaf.0, &values, &env).unwrap_or_else(|| panic!("{e} has no value"))
+    closed.eval(args[0].leaf.0, &values, &env).unwrap_or_else(|_| panic!("{e} has no value"))
 }
 
 #[track_caller]

@@ -6,6 +6,7 @@ use crate::engine::{Failure, Row};
 use crate::eval::symbol;
 use crate::eval::ty::Ty;
 use crate::tick_values;
+use anabranch_core::arith::Error;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{AggregateFn as F, Protocol};
 use anabranch_lang::plan::{AggregateColumn, AggregateSpec, Slot};
@@ -78,7 +79,9 @@ pub(super) fn rows(
         let overflowing =
             spec.functions.iter().zip(&results).filter(|(f, result)| !holds(&exec.protocol, f, result));
         if let Some(stops) = overflowing.map(|(f, _)| f.stops).max() {
-            stops.into_iter().for_each(|leaf| exec.note_error(Failure { stops: true, leaf }));
+            stops
+                .into_iter()
+                .for_each(|leaf| exec.note_error(Failure { stops: true, leaf }, Error::Overflow));
             break;
         }
         let slot = |s: Slot| -> Value {

@@ -23,7 +23,7 @@ impl Exec {
         }
         for p in &relation.deltas {
             let weight = if inserted != p.negated { 1 } else { -1 };
-            for emitted in self.run(p, Some(row)) {
+            for emitted in self.run_weighted(p, Some(row), weight) {
                 self.accumulate(emitted, weight);
             }
         }
@@ -126,10 +126,8 @@ impl Exec {
             for key in std::mem::take(&mut state.dirty_groups) {
                 let group = state.groups.get_mut(&key).expect("dirty groups are there");
                 let numbers = Numbering::default();
-                let now = match group.members.is_empty() {
-                    true => BTreeSet::new(),
-                    false => rows(self, spec, group, &numbers, 0),
-                };
+                let (now, overflowed) = self.with_overflows(|| rows(self, spec, group, &numbers, 0));
+                self.overflows.group(view.0, &key, overflowed.first().map(|leaf| leaf.0), "");
                 for (rows, weight) in [(&group.shown, -1), (&now, 1)] {
                     for row in rows {
                         *state.counts.entry(row.clone()).or_default() += weight;
@@ -185,7 +183,8 @@ impl Exec {
         let unit = &plan.recursive[n];
         self.work = unit.members.iter().map(|m| (*m, BTreeSet::new())).collect();
         let mut queue: VecDeque<(RelIx, Row)> = VecDeque::new();
-        let mut found: Vec<Emitted> = unit.seeds.iter().flat_map(|p| self.run(p, None)).collect();
+        self.overflows.forget(n);
+        let mut found: Vec<Emitted> = unit.seeds.iter().flat_map(|p| self.run_again(p, None, n)).collect();
         loop {
             for emitted in found {
                 let Emitted::Row(member, row) = emitted else { panic!("recursive views have rows") };
@@ -195,7 +194,7 @@ impl Exec {
             }
             let Some((member, row)) = queue.pop_front() else { break };
             let starts = |p: &&Pipeline| matches!(&p.start, Start::Rows { rel, .. } if *rel == member);
-            found = unit.steps.iter().filter(starts).flat_map(|p| self.run(p, Some(&row))).collect();
+            found = unit.steps.iter().filter(starts).flat_map(|p| self.run_again(p, Some(&row), n)).collect();
         }
         let mut changes = vec![];
         for (member, now) in std::mem::take(&mut self.work) {

@@ -19,12 +19,14 @@ pub mod timers;
 pub(crate) use crate::engine::Fired;
 use crate::engine::{Engine, Facts, Failure, Input, Outcome, Row};
 use crate::machines::MachineState;
+use anabranch_core::arith::Overflows;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup, TickArgs};
 use anabranch_core::value::Value;
+use anabranch_lang::ir::LeafId;
 use anabranch_lang::ir::{MachineId, Protocol, RelId, RoleId};
 use anabranch_lang::plan::*;
 use apply::ViewState;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use store::Store;
@@ -73,6 +75,9 @@ pub struct Exec {
     /// See [`Engine::insist`]. `no_value` is the gravest arithmetic error.
     insists: bool,
     no_value: Cell<Option<Failure>>,
+    /// The expressions that have overflowed since this was last emptied, if their errors may stop the node.
+    overflowed: RefCell<Vec<LeafId>>,
+    overflows: Overflows,
     /// The durable tables and state machines after the last successful tick.
     durable: (BTreeMap<RelIx, Arc<Store>>, BTreeMap<MachineId, MachineState>),
 }
@@ -130,6 +135,8 @@ impl Exec {
             lean: false,
             insists: false,
             no_value: Cell::new(None),
+            overflowed: RefCell::default(),
+            overflows: Overflows::default(),
             durable: (BTreeMap::new(), BTreeMap::new()),
         };
         exec.begin();
@@ -154,6 +161,7 @@ impl Exec {
         let (tables, machines) = self.durable.clone();
         self.stores = plan.relations.iter().map(|r| Arc::new(Store::new(r))).collect();
         self.views.clear();
+        self.overflows = Overflows::default();
         self.candidates.clear();
         self.dirty_units = (0..plan.recursive.len()).filter(|n| !plan.recursive[*n].insert_only).collect();
         self.pending = vec![BTreeSet::new(); plan.standing.len()];
@@ -172,7 +180,7 @@ impl Exec {
             }
         }
         for p in &plan.init {
-            for emitted in self.run(p, None) {
+            for emitted in self.run_weighted(p, None, 1) {
                 self.accumulate(emitted, 1);
             }
         }
@@ -194,6 +202,7 @@ impl Exec {
             }
         }
         self.release_all();
+        self.overflows.recovered(&Default::default());
         for store in &mut self.stores {
             let store = Arc::make_mut(store);
             store.news.clear();
@@ -291,6 +300,16 @@ impl Engine for Exec {
 
     fn insist(&mut self) {
         self.insists = true;
+    }
+
+    fn recover(&mut self, durable: &Facts) -> bool {
+        for (table, rows) in durable {
+            let mut store = Store::default();
+            store.rows.clone_from(rows);
+            self.durable.0.extend(self.rel(*table).map(|rel| (rel, Arc::new(store))));
+        }
+        self.crash();
+        true
     }
 
     fn crash(&mut self) {

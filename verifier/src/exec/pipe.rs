@@ -7,9 +7,11 @@ use crate::eval::symbol::plain;
 use crate::eval::ty::Ty;
 use crate::tick_values::small_random;
 use crate::tick_values::{self, Minter};
+use anabranch_core::arith::Error;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
 use anabranch_lang::ir;
+use anabranch_lang::ir::LeafId;
 use anabranch_lang::plan::*;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -194,14 +196,37 @@ impl Exec {
             });
         }
         let value = self.leaves.eval(e.expr.leaf.0, &values, &self.env);
-        if value.is_none() && !e.early {
-            self.note_error(Failure { stops: e.stops, leaf: e.expr.leaf });
+        if let (Err(error), false) = (&value, e.early) {
+            self.note_error(Failure { stops: e.stops, leaf: e.expr.leaf }, *error);
         }
-        value
+        value.ok()
     }
 
-    pub(super) fn note_error(&self, failure: Failure) {
+    pub(super) fn note_error(&self, failure: Failure, error: Error) {
         self.no_value.set(self.no_value.get().max(Some(failure)));
+        self.overflowed
+            .borrow_mut()
+            .extend((failure.stops && error == Error::Overflow).then_some(failure.leaf));
+    }
+
+    /// Runs `work` for rules over state, and lists each overflow in it that may stop the node.
+    pub(super) fn with_overflows<T>(&self, work: impl FnOnce() -> T) -> (T, Vec<LeafId>) {
+        self.overflowed.take();
+        (work(), self.overflowed.take())
+    }
+
+    /// Runs a pipeline for a row that comes or goes with `weight`.
+    pub(super) fn run_weighted(&self, p: &Pipeline, row: Option<&Row>, weight: i64) -> Vec<Emitted> {
+        let (emitted, overflowed) = self.with_overflows(|| self.run(p, row));
+        overflowed.iter().for_each(|leaf| self.overflows.weigh(Error::Overflow, leaf.0, "", weight));
+        emitted
+    }
+
+    /// Runs a pipeline of a recursive unit that is being recomputed.
+    pub(super) fn run_again(&self, p: &Pipeline, row: Option<&Row>, unit: usize) -> Vec<Emitted> {
+        let (emitted, overflowed) = self.with_overflows(|| self.run(p, row));
+        overflowed.iter().for_each(|leaf| self.overflows.recount(Error::Overflow, leaf.0, "", unit));
+        emitted
     }
 
     /// Runs `work` for rules with a driving event. An arithmetic error in it fails the tick if it stops the node, or

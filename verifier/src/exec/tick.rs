@@ -112,6 +112,9 @@ impl Exec {
         let changed = touched.iter().zip(&before).any(|(r, rows)| self.stores[r.index()].rows != *rows);
         let deferred = changed || self.scheduled.values().any(|rows| !rows.is_empty());
 
+        if !deferred && let Some((leaf, _)) = self.overflows.lasting() {
+            return Err(crate::engine::lasting_overflow(&self.protocol, anabranch_lang::ir::LeafId(leaf)));
+        }
         let waiting = self.settle(&accepted);
         self.tick += 1;
         self.remember();

@@ -31,7 +31,7 @@ pub struct Versions<'a> {
     pub errors: &'a Errors,
 }
 
-pub(crate) type Errors = std::cell::RefCell<BTreeSet<LeafId>>;
+pub(crate) type Errors = std::cell::RefCell<BTreeSet<(LeafId, anabranch_core::arith::Error)>>;
 
 /// All versions of state at some point of a tick.
 #[derive(Clone, Copy)]
@@ -395,7 +395,7 @@ impl Program {
             Pattern::Wild(_) => true,
             Pattern::Var(var) => binding.unify(&var.name, value),
             Pattern::Value(e) => {
-                let constant = self.leaves.eval(e.leaf.0, &[], &self.env);
+                let constant = self.leaves.eval(e.leaf.0, &[], &self.env).ok();
                 constant.unwrap_or_else(|| panic!("{:?}: no constant", e.place)) == *value
             }
             Pattern::Nested(nested) => {
@@ -459,8 +459,7 @@ impl Program {
             });
         }
         let value = self.leaves.eval(e.leaf.0, &values, &self.env);
-        world.errors.borrow_mut().extend(value.is_none().then_some(e.leaf));
-        value
+        value.inspect_err(|error| _ = world.errors.borrow_mut().insert((e.leaf, *error))).ok()
     }
 
     /// The leaf id from which an expression's generated values are derived.

@@ -9,6 +9,7 @@ use super::table::Conflict;
 use super::walk::atoms;
 use crate::engine::{Facts, Row, endless};
 use crate::machines::MachineState;
+use anabranch_core::arith::Error;
 use anabranch_core::node::{Broken, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
@@ -124,6 +125,39 @@ impl Program {
                 Err(Broken { message })
             }
         }
+    }
+
+    /// The expressions of rules without an event that overflow in a state, and may stop the node by that.
+    pub fn overflows(&self, state: &Facts) -> BTreeSet<LeafId> {
+        if self.lasting.is_empty() {
+            return BTreeSet::new();
+        }
+        let (none, derivations, errors) = (&Facts::new(), &Derivations::new(), &Default::default());
+        let world = World { now: state, before: none, last: none, kept: none, derivations, errors };
+        let moment = Moment { args: TickArgs { now_ms: 0, seed: 0 }, incarnation: 0, tick: 0 };
+        for (_, rule) in self.protocol.rules_of(self.role) {
+            let is_event = |literal: &Literal| match literal {
+                Literal::Atom(atom) => {
+                    atom.version == Version::New || self.protocol.relation(atom.rel).is_event()
+                }
+                other => matches!(other, Literal::NewJoin(..)),
+            };
+            if let (Head::Now { args, .. }, false) = (&rule.head, rule.body.iter().any(is_event)) {
+                self.derived(rule, args, &world, moment);
+            }
+            for literal in &rule.body {
+                if let Literal::NewJoin(inner, _) = literal {
+                    self.solve(inner, &world, moment);
+                }
+            }
+        }
+        for (_, relation) in self.relations() {
+            if let RelationKind::Timer(timer) = &relation.kind {
+                self.solve(&timer.rows, &world, moment);
+            }
+        }
+        let overflows = errors.take().into_iter().filter(|(_, error)| *error == Error::Overflow);
+        overflows.map(|(leaf, _)| leaf).filter(|leaf| self.lasting.contains(leaf)).collect()
     }
 
     /// Completes tables to a whole state, with the views over them, the state machines' `next`, and the instances. Keys

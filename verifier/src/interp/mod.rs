@@ -80,6 +80,8 @@ pub struct Interp {
     fired: Vec<RuleId>,
     /// If enabled: the origins of the last tick's rows, and of the rows that it scheduled.
     origins: Option<[Origins; 2]>,
+    /// The expressions that have overflowed ever since the node recovered.
+    recovered: BTreeSet<LeafId>,
 }
 
 /// Rows, each with a rule that derived or deleted it. A `None` column stands for `_` in a deletion.
@@ -111,6 +113,8 @@ pub(crate) struct Program {
     pub(crate) generating: Option<BTreeSet<String>>,
     /// The expressions whose arithmetic errors stop the node. The language defines them by an analysis, which plans share.
     pub stopping: OnceLock<BTreeSet<LeafId>>,
+    /// Those whose overflows stop it if they last to the end of a macro-step.
+    pub lasting: BTreeSet<LeafId>,
 }
 
 impl Interp {
@@ -134,6 +138,7 @@ impl Interp {
         let same_generator = body::same_generators(&protocol);
         let counted = derivations::counted(&protocol, role);
         let program = Arc::new(Program {
+            lasting: anabranch_lang::effects::lasting(&protocol, role),
             protocol,
             role,
             leaves,
@@ -165,6 +170,7 @@ impl Interp {
             watched: BTreeSet::new(),
             fired: Vec::new(),
             origins: None,
+            recovered: BTreeSet::new(),
         };
         interp.begin(Facts::new());
         interp
@@ -247,6 +253,7 @@ impl Interp {
             }
         }
         self.before = Arc::new(program.state(tables, &self.machines));
+        self.recovered = program.overflows(&self.before);
         self.last = self.before.clone();
         self.kept = self.before.clone();
         (self.scheduled, self.scheduled_derivations) = (Facts::new(), Derivations::new());
@@ -292,7 +299,7 @@ impl Engine for Interp {
                 .stopping
                 .get_or_init(|| anabranch_lang::effects::stopping(&program.protocol, program.role))
         };
-        if let Some(leaf) = errors.take().into_iter().find(|leaf| stopping().contains(leaf)) {
+        if let Some((leaf, _)) = errors.take().into_iter().find(|(leaf, _)| stopping().contains(leaf)) {
             return Err(Failure { stops: true, leaf }.broken(&program.protocol));
         }
 
@@ -333,6 +340,13 @@ impl Engine for Interp {
         }
 
         let deferred = changed || effects.events.values().any(|rows| !rows.is_empty());
+        if !deferred {
+            let overflows = program.overflows(&after);
+            if let Some(leaf) = overflows.difference(&self.recovered).next() {
+                return Err(crate::engine::lasting_overflow(&program.protocol, *leaf));
+            }
+            self.recovered = overflows;
+        }
         let waiting = self.waits.settle(program, &after, &input.fired, input.args);
         let facts = program.facts(&now);
 
@@ -430,7 +444,7 @@ impl Program {
             None => crate::eval::closed::bottom(relation, &self.protocol),
             Some(first) => {
                 let value = self.leaves.eval(first.leaf.0, &[], &self.env);
-                let value = value.unwrap_or_else(|| panic!("the first value of `{}`", relation.name));
+                let value = value.unwrap_or_else(|_| panic!("the first value of `{}`", relation.name));
                 match value {
                     Value::Tuple(items) if relation.columns.len() > 1 => items.to_vec(),
                     value => vec![value],

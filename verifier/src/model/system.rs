@@ -157,7 +157,7 @@ impl Default for Scope {
 struct Thunks(&'static dyn node::Protocol);
 
 impl Leaves for Thunks {
-    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Option<Value> {
+    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Result<Value, anabranch_core::arith::Error> {
         self.0.leaves().eval(leaf, values, env)
     }
     fn matches(&self, leaf: u32, value: &Value, env: &Env) -> Option<Option<Vec<Value>>> {
@@ -448,7 +448,7 @@ impl System {
     pub(crate) fn meets_requirements(&self) -> Result<(), SetupError> {
         let position = NodePosition { role: 0, instance: 0, partition: 0 };
         let env = Env { layout: self.layout.clone(), position, params: self.params.clone() };
-        let fails = |e: &&Expr| self.leaves.eval(e.leaf.0, &[], &env) != Some(Value::Bool(true));
+        let fails = |e: &&Expr| self.leaves.eval(e.leaf.0, &[], &env) != Ok(Value::Bool(true));
         self.protocol.requires.iter().find(fails).map_or(Ok(()), |e| {
             Err(SetupError::Scope(format!(
                 "`require {}` does not hold\n  help: see `--nodes`, `--partitions` and `--param`",

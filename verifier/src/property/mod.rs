@@ -309,7 +309,7 @@ impl Properties {
         };
         let is_constant =
             e.vars.is_empty() && e.holes.is_empty() && e.tokens.stream().clone().into_iter().all(fixed);
-        is_constant.then(|| self.leaves.eval(e.leaf.0, &[], &self.env))?
+        is_constant.then(|| self.leaves.eval(e.leaf.0, &[], &self.env).ok())?
     }
 
     /// Whether the parameters alone make a condition of `rule` false.

@@ -285,7 +285,7 @@ impl Properties {
         let rows = state.rows.get(&atom.rel).filter(|_| own).unwrap_or(&NONE);
         let bound = |pattern: &Pattern| match pattern {
             Pattern::Var(var) => found.get(&var.name).cloned(),
-            Pattern::Value(e) => self.leaves.eval(e.leaf.0, &[], &self.env),
+            Pattern::Value(e) => self.leaves.eval(e.leaf.0, &[], &self.env).ok(),
             Pattern::Wild(_) | Pattern::Nested(_) => None,
         };
         let prefix: Vec<Value> = atom.args.iter().map_while(bound).collect();
@@ -318,7 +318,7 @@ impl Properties {
             Pattern::Wild(_) => true,
             Pattern::Var(var) => found.unify(&var.name, value),
             Pattern::Value(e) => {
-                let constant = self.leaves.eval(e.leaf.0, &[], &self.env);
+                let constant = self.leaves.eval(e.leaf.0, &[], &self.env).ok();
                 constant.unwrap_or_else(|| panic!("{:?}: no constant", e.place)) == *value
             }
             Pattern::Nested(nested) => {
@@ -340,7 +340,7 @@ impl Properties {
             _ => panic!("{:?}: look-ups in properties are not part of the language", e.place),
         };
         let values: Vec<Value> = e.vars.iter().map(var).chain(e.holes.iter().map(hole)).collect();
-        let value = self.leaves.eval(e.leaf.0, &values, &self.env);
+        let value = self.leaves.eval(e.leaf.0, &values, &self.env).ok();
         value.unwrap_or_else(|| panic!("{:?}: {:?} cannot be evaluated on {values:?}", e.place, e.tokens))
     }
 }

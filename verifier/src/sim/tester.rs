@@ -77,7 +77,7 @@ pub struct Tester {
 pub(super) struct Thunks(pub &'static dyn Protocol);
 
 impl Leaves for Thunks {
-    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Option<Value> {
+    fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Result<Value, anabranch_core::arith::Error> {
         self.0.leaves().eval(leaf, values, env)
     }
     fn matches(&self, leaf: u32, value: &Value, env: &Env) -> Option<Option<Vec<Value>>> {

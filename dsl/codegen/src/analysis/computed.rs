@@ -23,6 +23,7 @@ pub(crate) fn is_computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Toke
         matches!(&relation.class, Class::View { kind: ViewKind::Counted, storage: ViewStorage::Set });
     let plain = !relation.track.old
         && !relation.read_by_host
+        && !relation.may_overflow
         && !relation.track.timer
         && relation.checked_key.is_none()
         && relation.key.is_none()

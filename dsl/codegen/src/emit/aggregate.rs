@@ -255,7 +255,7 @@ impl Cx<'_> {
                     return quote!(let #name = &#number;);
                 }
                 let lost = if matches!(f.function, F::Sum | F::FirstGap) {
-                    self.abandon_match(true, f.stops.is_some())
+                    self.abandon_match(true, f.stops)
                 } else {
                     quote!()
                 };

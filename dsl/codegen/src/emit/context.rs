@@ -9,6 +9,7 @@ use crate::analysis::uses::Uses;
 use crate::tokens::tuple;
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir;
+use anabranch_lang::ir::LeafId;
 use anabranch_lang::ir::query::body_vars;
 use anabranch_lang::plan::{Column, IndexIx, RelIx, Relation, RolePlan};
 use proc_macro2::{Ident, Span, TokenStream};
@@ -49,6 +50,10 @@ pub(crate) struct Cx<'a> {
     pub direct: Cell<bool>,
     /// Whether the current code handles a change, which has the weight `__w`.
     pub(crate) weighted: Cell<bool>,
+    /// The recursive unit that the current code recomputes.
+    pub(crate) recomputed: Cell<Option<usize>>,
+    /// The expressions whose lasting overflows stop the node.
+    pub(crate) lasting: std::collections::BTreeSet<LeafId>,
     /// The event whose rows the current pipeline iterates over.
     pub start: Cell<Option<RelIx>>,
     /// The enclosing labelled blocks, innermost last. The current code abandons its match by breaking out of the last.
@@ -93,6 +98,8 @@ impl<'a> Cx<'a> {
             fields: RefCell::default(),
             direct: Cell::new(false),
             weighted: Cell::new(false),
+            recomputed: Cell::new(None),
+            lasting: anabranch_lang::effects::lasting(protocol, plan.role),
             start: Cell::new(None),
             exits: RefCell::default(),
             blamed: Cell::new(None),
@@ -162,13 +169,27 @@ impl<'a> Cx<'a> {
         self.weighted.set(before);
         quote!(let __w = #weight; #code)
     }
-    /// Generates code that abandons the current match, and records the error if `counted`. If it `stops`, the tick fails. Empty outside a match.
-    pub(crate) fn abandon_match(&self, counted: bool, stops: bool) -> TokenStream {
+    /// The code, if an overflow in a rule over state may stop this role.
+    pub(crate) fn if_lasting(&self, code: TokenStream) -> Option<TokenStream> {
+        (!self.lasting.is_empty()).then_some(code)
+    }
+    /// Generates code that abandons the current match, and records the error if `counted`. `stops` is the expression, if its
+    /// error may stop the node. Empty outside a match.
+    pub(crate) fn abandon_match(&self, counted: bool, stops: Option<LeafId>) -> TokenStream {
         let place = self.rule_text(self.blamed.get());
-        let count = counted.then(|| match self.weighted.get() {
-            true => quote!(self.__lost.weigh(#place, __w);),
-            false if stops => quote!(self.__lost.stop(#place);),
-            false => quote!(self.__lost.add(#place);),
+        let lasting = stops.filter(|leaf| self.lasting.contains(leaf)).map(|leaf| leaf.0);
+        let count = counted.then(|| match (self.weighted.get(), lasting, self.recomputed.get()) {
+            (true, Some(leaf), _) => quote! {
+                self.__lost.weigh(#place, __w);
+                self.__overflows.weigh(__fault.error(), #leaf, #place, __w);
+            },
+            (true, None, _) => quote!(self.__lost.weigh(#place, __w);),
+            (false, Some(leaf), Some(unit)) => quote! {
+                self.__lost.add(#place);
+                self.__overflows.recount(__fault.error(), #leaf, #place, #unit);
+            },
+            (false, None, _) if stops.is_some() => quote!(self.__lost.stop(#place);),
+            _ => quote!(self.__lost.add(#place);),
         });
         match self.exits.borrow_mut().last_mut() {
             None => quote!(),

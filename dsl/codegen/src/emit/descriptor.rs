@@ -191,7 +191,8 @@ pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
             return None;
         }
         let (entry, durable, ghost, routing) = (entry(i, r)?, r.durable, r.ghost, super::routing::table(r));
-        Some(quote!((#entry, #durable, #ghost, #routing)))
+        let equations = super::routing::equations(r);
+        Some(quote!((#entry, #durable, #ghost, #routing, #equations)))
     });
     let logged = of(&|i, r| {
         let id = RelId(i as u32);

@@ -174,7 +174,8 @@ impl Cx<'_> {
         let holes: Vec<_> = holes.collect();
         let place = begin(expr.tokens.stream());
         // Initial values of variables are constants, and belong to no match.
-        let lost = if may_fail(&tokens) { self.abandon_match(!early, *stops) } else { quote!() };
+        let lost =
+            if may_fail(&tokens) { self.abandon_match(!early, stops.then_some(expr.leaf)) } else { quote!() };
         let guarded = if lost.is_empty() { None } else { arith::guarded(&tokens, &lost) };
         // Evaluate holes first, because their lookups may use names that the bindings shadow.
         let value = |tokens: TokenStream| {

@@ -72,15 +72,19 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
             RelationKind::Timer(timer) => walk.body(&timer.rows),
             _ => {}
         }
-        if let Some(Routing::By(e) | Routing::To(e)) = &relation.routing {
+        let routing = match &relation.routing {
+            Some(Routing::By(e)) => Some((e, None)),
+            Some(Routing::To(e)) => Some((e, Some(quote!(u64)))),
+            _ => None,
+        };
+        for (e, ty) in routing.into_iter().chain(relation.equations.iter().map(|e| (e, Some(quote!(bool))))) {
             walk.role = None;
             for column in &relation.columns {
                 let ty = column.ty.stream();
                 walk.scope.insert(column.name.clone(), quote!(None::<#ty>));
             }
-            let number = matches!(&relation.routing, Some(Routing::To(_)));
             walk.routes = true;
-            walk.expr(e, number.then(|| quote!(u64)));
+            walk.expr(e, ty);
             walk.routes = false;
         }
     }
@@ -110,9 +114,9 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
     let evals = evals.iter().map(|(leaves, body)| {
         quote!(#(#leaves)|* => {
             #[inline(never)]
-            fn __eval(__values: &[__core::value::Value], __env: &__core::node::Env)
+            fn __eval(__values: &[__core::value::Value], __env: &__core::node::Env, __error: &::core::cell::Cell<__core::arith::Error>)
                 -> ::core::option::Option<__core::value::Value> #body
-            __eval(__values, __env)
+            __eval(__values, __env, __error)
         })
     });
     let machines = protocol.machines.iter().enumerate().map(|(i, m)| {
@@ -127,13 +131,18 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
             pub(crate) struct __Leaves;
             impl __core::node::Leaves for __Leaves {
                 fn eval(&self, __leaf: u32, __values: &[__core::value::Value], __env: &__core::node::Env)
-                    -> ::core::option::Option<__core::value::Value>
+                    -> ::core::result::Result<__core::value::Value, __core::arith::Error>
                 {
-                    #(#joins)*
-                    match __leaf {
-                        #(#evals)*
-                        _ => None,
-                    }
+                    // A sum that does not fit its type fails without a check.
+                    let __error = &::core::cell::Cell::new(__core::arith::Error::Overflow);
+                    let __eval = || -> ::core::option::Option<__core::value::Value> {
+                        #(#joins)*
+                        match __leaf {
+                            #(#evals)*
+                            _ => None,
+                        }
+                    };
+                    __eval().ok_or_else(|| __error.get())
                 }
                 fn matches(&self, __leaf: u32, __value: &__core::value::Value, __env: &__core::node::Env)
                     -> ::core::option::Option<::core::option::Option<::std::vec::Vec<__core::value::Value>>>
@@ -286,7 +295,10 @@ impl Walk<'_> {
         let declared = expected.clone().map(anabranch_lang::ir::Tokens::new);
         let owned = declared.and_then(|ty| owned_text(self.protocol, e, &ty));
         let (leaf, tokens) = (e.leaf.0, &whole(owned.as_ref().unwrap_or(e).tokens.stream()));
-        let lost = quote!(return ::core::option::Option::None;);
+        let lost = quote!({
+            __error.set(__fault.error());
+            return ::core::option::Option::None;
+        });
         let lazy = items && arith::is_lazy(tokens);
         let parted = |tokens: TokenStream| if self.routes { apart(&tokens, &e.vars) } else { tokens };
         let guarded = arith::guarded(tokens, &lost).map(parted).map(|tokens| {

@@ -43,7 +43,10 @@ impl Cx<'_> {
         let (timers, machines) = (self.timers(), self.machine_methods());
         let clears = self.clears();
         let keys = self.check_keys();
-        let (idle, sampled) = (self.idle(&keys), self.sampled());
+        let check = self.if_lasting(quote!(self.__overflows.check()?;));
+        let overflows = self.if_lasting(quote!(if !self.__deferred { #check }));
+        let recovered = self.if_lasting(quote!(self.__overflows.recovered(&self.__lost);));
+        let (idle, sampled) = (self.idle(&quote!(#keys #check)), self.sampled());
         let scheduled = self.all().filter(|rel| self.scheduled(*rel) && !self.is_table(*rel));
         let scheduled = scheduled.map(|rel| self.keyed_next(rel));
         let new = self.construct();
@@ -99,6 +102,7 @@ impl Cx<'_> {
                 __fired: [bool; #rules],
                 __facts: __core::tables::erased::Facts,
                 __lost: __core::arith::Lost,
+                __overflows: __core::arith::Overflows,
                 #(#defaults: #types,)*
             }
             impl #name {
@@ -129,6 +133,7 @@ impl Cx<'_> {
                         __fired: [false; #rules],
                         __facts: ::core::default::Default::default(),
                         __lost: ::core::default::Default::default(),
+                        __overflows: ::core::default::Default::default(),
                         #(#defaults: ::core::default::Default::default(),)*
                     };
                     __node.__construct();
@@ -169,6 +174,7 @@ impl Cx<'_> {
                     self.__after(__args)?;
                     self.__lost.settle();
                     self.__end();
+                    #overflows
                     self.__answers.finish(__out);
                     __out.lost.join(&self.__lost);
                     #output_external
@@ -187,6 +193,7 @@ impl Cx<'_> {
                     if self.__begun { return; }
                     self.__begun = true;
                     self.__begin();
+                    #recovered
                     #start
                     #replaced
                     self.__input += 1;
@@ -215,6 +222,7 @@ impl Cx<'_> {
                         __external: self.__external.clone(),
                         __facts: self.__facts.clone(),
                         __lost: self.__lost.clone(),
+                        __overflows: self.__overflows.clone(),
                         #(#copies,)*
                         ..*self
                     })

@@ -5,7 +5,7 @@ use super::context::Cx;
 use crate::analysis::shared::{holds_shared, is_shared, shared_ty};
 use crate::tokens::{begin, block, ident, slot};
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::{RelId, Relation, Routing};
+use anabranch_lang::ir::{Expr, RelId, Relation, Routing, Tokens};
 use anabranch_lang::plan::{PExpr, Variable};
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, format_ident, quote};
@@ -82,7 +82,7 @@ fn value(routing: &Routing, relation: &Relation, columns: &[Column], check: &Tok
     let (e, number) = match routing {
         Routing::By(e) => (e, false),
         Routing::To(e) => (e, true),
-        Routing::All => return quote!(0u64),
+        Routing::All | Routing::Own => return quote!(0u64),
     };
     let of = |name: &String| relation.columns.iter().position(|c| c.name == *name);
     if let (Some(column), false) = (e.var.as_ref().and_then(of), number) {
@@ -166,22 +166,40 @@ pub fn request(relation: &Relation, is_sharded: bool) -> TokenStream {
 
 /// A table's routing.
 pub fn table(relation: &Relation) -> TokenStream {
-    let routing = match &relation.routing {
-        None => return quote!(__core::node::TableRouting::Undeclared),
-        Some(Routing::All) => return quote!(__core::node::TableRouting::All),
-        Some(routing) => routing,
-    };
+    match &relation.routing {
+        None | Some(Routing::Own) => quote!(__core::node::TableRouting::Undeclared),
+        Some(Routing::All) => quote!(__core::node::TableRouting::All),
+        Some(routing) => {
+            let route = row_route(routing, relation);
+            quote!(__core::node::TableRouting::By(#route))
+        }
+    }
+}
+
+/// A table's equations. Each is evaluated like `routed to u64::from(..)`, so one with an arithmetic error does not hold.
+pub fn equations(relation: &Relation) -> TokenStream {
+    let all = relation.equations.iter().map(|e| {
+        let (condition, text) = (e.tokens.stream(), anabranch_lang::print::expr_text(e));
+        let tokens = Tokens::new(quote!(<u64 as ::core::convert::From<bool>>::from(#condition)));
+        let value = row_route(&Routing::To(Expr { tokens, var: None, ..e.clone() }), relation);
+        quote!(__core::node::Equation { text: #text, value: #value })
+    });
+    quote!(&[#(#all),*])
+}
+
+/// A routing as a `RowRoute`.
+fn row_route(routing: &Routing, relation: &Relation) -> TokenStream {
     let names: Vec<_> = (0..relation.columns.len()).map(|i| format_ident!("__c{i}")).collect();
     let types = relation.columns.iter().map(|c| c.ty.stream());
     let (columns, at): (Vec<_>, Vec<_>) =
         names.iter().enumerate().map(|(i, n)| ((quote!((&#n)), false), i)).unzip();
     let (value, n) = (value(routing, relation, &columns, &quote!()), names.len());
-    quote!(__core::node::TableRouting::By({
+    quote!({
         fn __route(__row: &__core::value::Value) -> Option<u64> {
             let __items = __core::code::items(__row, #n)?;
             #(let #names = <#types as __core::data::Data>::from_value(&__items[#at])?;)*
             Some(#value)
         }
         __route
-    }))
+    })
 }

@@ -148,6 +148,7 @@ impl Cx<'_> {
                 && p.tails.iter().all(|t| match &t.emit {
                     Emit::Row { rel, .. } => {
                         only_delta(self.plan, *rel).is_some_and(|(of, _)| of == view)
+                            && !self.rel(*rel).may_overflow
                             && self.deletions_are_unobserved(*rel)
                     }
                     _ => false,

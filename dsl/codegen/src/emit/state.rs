@@ -730,8 +730,10 @@ impl Cx<'_> {
                         let spec = self.aggregate(rel);
                         // A group whose sum overflows has no row.
                         let place = self.rule_text(Some(spec.rule));
-                        let lost = quote!({ __lost.add(#place); return None; });
                         let results = spec.functions.iter().enumerate().map(|(j, f)| {
+                            let leaf = f.stops.map(|leaf| leaf.0).into_iter();
+                            let lost =
+                                quote!({ __lost.add(#place); #(__overflow = Some(#leaf);)* return None; });
                             let result = self.result_of(f, j, &lost);
                             match self.shared_list(rel, j) {
                                 Some(ty) => quote!(<#ty as __Stored>::from_user(#result)),
@@ -752,15 +754,23 @@ impl Cx<'_> {
                         };
                         let (lose, gain) = (one("__old", -1, lose), one("__new", 1, gain));
                         let then = if acc == Accumulator::Groups { quote!() } else { counted };
+                        let (view, may_stop) = (rel.0, spec.functions.iter().any(|f| f.stops.is_some()));
+                        let before =
+                            may_stop.then(|| quote!(#[allow(unused_mut)] let mut __overflow = None;));
+                        let after = may_stop
+                            .then(|| quote!(self.__overflows.group(#view, __group, __overflow, #place);));
                         quote! {
                             if self.#groups.is_dirty() {
                                 let __dirty = self.#groups.take_dirty();
                                 for __group in &__dirty {
                                     let __lost = &self.__lost;
-                                    let Some((__old, __new)) = self.#groups.settle(__group, |__acc| {
+                                    #before
+                                    let __change = self.#groups.settle(__group, |__acc| {
                                         let _ = __lost;
                                         Some(#value)
-                                    }) else { continue };
+                                    });
+                                    #after
+                                    let Some((__old, __new)) = __change else { continue };
                                     if let Some(__old) = __old { #lose }
                                     if let Some(__new) = __new { #gain }
                                 }

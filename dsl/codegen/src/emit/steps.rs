@@ -556,6 +556,7 @@ impl Cx<'_> {
         let works: Vec<Vec<(Ident, Physical)>> =
             unit.members.iter().map(|&rel| self.work_fields(rel)).collect();
         let clear: Vec<_> = works.iter().flatten().map(|(w, _)| quote!(self.#w.clear();)).collect();
+        self.recomputed.set(Some(i));
         let seeds: Vec<_> = unit.seeds.iter().map(|p| self.pipeline(p, Mode::Work)).collect();
         let members: Vec<_> = unit
             .members
@@ -593,6 +594,8 @@ impl Cx<'_> {
                 }
             })
             .collect();
+        self.recomputed.set(None);
+        let forget = self.if_lasting(quote!(self.__overflows.forget(#i);));
         let differences: Vec<_> = unit
             .members
             .iter()
@@ -630,6 +633,7 @@ impl Cx<'_> {
         let (deletes, adds) = (apply("lost", "del"), apply("gained", "add"));
         quote! {
             if self.#dirty {
+                #forget
                 #(#clear)*
                 #(#seeds)*
                 loop {

@@ -15,6 +15,14 @@ pub fn check(p: &Protocol, found: &mut Vec<Diagnostic>) {
     for role in (0..p.roles.len() as u32).map(RoleId) {
         found.extend(exposed(p, role).into_iter().map(|exposed| {
             let message = format!("{}, so a value from outside can stop the node", exposed.error);
+            if exposed.is_lasting {
+                return Diagnostic::warning("arithmetic", exposed.place.0, message)
+                    .here("an overflow that remains after an input fails that input")
+                    .help(
+                        "limit the values where they are stored; or calculate in a wider type, as in `sum(n as u128)`; \
+                         or write `or_cancel!(..)` around the expression if the row should be left out",
+                    );
+            }
             Diagnostic::warning("arithmetic", exposed.place.0, message)
                 .here("an error here would cancel only some effects of its input")
                 .help(

@@ -1,7 +1,6 @@
 //! Checks parts and partitions: every input of a partitioned role needs a routing.
 //!
-//! It does not check that rows which meet in a rule are routed alike. The rewriter checks that for its output, and the
-//! author is responsible for it in a hand-written protocol.
+//! [`crate::placement`] checks that the rows which meet in a rule are routed alike.
 
 use crate::diag::Diagnostic;
 use crate::ir::{Delivery, Expr, Head, Protocol, Relation, RelationKind, Role, RoleId, Routing};
@@ -95,7 +94,7 @@ fn sharded(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             errors.push(Diagnostic::error("routing", at, message).help(help));
         };
         match (&relation.kind, &relation.routing) {
-            (RelationKind::Request(_), None | Some(Routing::All)) => error(
+            (RelationKind::Request(_), None | Some(Routing::All | Routing::Own)) => error(
                 relation.place.0,
                 format!("the protocol is sharded: say which shard takes `{name}`"),
                 "write `routed by` and its key, or `routed to` and an argument with the shard's number",
@@ -146,7 +145,7 @@ fn input(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
     let (name, to) = (&relation.name, &role.name);
     delivery(relation, errors);
     match (&relation.routing, role.partitioned) {
-        (None, true) => {
+        (None | Some(Routing::Own), true) => {
             let column = relation.columns.first().map_or("column", |c| c.name.as_str());
             errors.push(
                 Diagnostic::error(

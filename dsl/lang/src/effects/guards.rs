@@ -102,10 +102,6 @@ impl Guards {
         self.variants.extend_from_slice(&other.variants);
     }
 
-    pub(super) fn negates(&self, rel: RelId) -> bool {
-        self.absent.iter().any(|row| row.rel == rel)
-    }
-
     /// Like `bind`, and also binds the variables of a nested pattern.
     pub(super) fn destructure(&mut self, pattern: &Pattern, value: &TokenStream) {
         self.bind(pattern, value.clone());

@@ -2,11 +2,12 @@
 //!
 //! A 64-bit number that grows only by bounded amounts is taken never to overflow.
 
-use super::firings::Firing;
+use super::firings::{Calculation, Firing};
 use super::guards::{ANY, COLUMN, Comparison, EQUAL, GREATER, Guards, LESS, bare};
+use super::{Exposed, StateRule, state_rules};
 use crate::expr::{arguments, may_fail};
 use crate::ir::query::{body_vars, head_exprs};
-use crate::ir::{Expr, Head, Protocol, RelId, Relation, RelationKind, Rule, Tokens};
+use crate::ir::{Expr, Head, Protocol, RelId, Relation, RelationKind, RoleId, Rule, Tokens};
 use quote::{ToTokens, quote};
 use std::collections::{BTreeMap, BTreeSet};
 use syn::visit::Visit;
@@ -41,7 +42,8 @@ impl<'p> Ranges<'p> {
         Ranges::new(p, false)
     }
 
-    /// Like [`Ranges::of`], but large numbers, parameters, constants, products and the results of functions are unbounded.
+    /// Like [`Ranges::of`], but large numbers, parameters, constants, products and the results of functions are unbounded,
+    /// and any unsigned subtraction may overflow.
     pub fn strict(p: &'p Protocol) -> Ranges<'p> {
         Ranges::new(p, true)
     }
@@ -75,14 +77,7 @@ impl<'p> Ranges<'p> {
                 && is_strict
                 && let Some(first) = first.tokens.expr()
             {
-                let scope = Scope {
-                    ranges: &ranges,
-                    input: None,
-                    guards: Vec::new(),
-                    locals: Range::Own,
-                    error: None,
-                };
-                let range = scope.range(first);
+                let range = Scope::new(&ranges, &[]).range(first);
                 ranges.columns.extend((0..width).map(|at| ((rel, at, None), range)));
             }
         }
@@ -119,14 +114,7 @@ impl<'p> Ranges<'p> {
         loop {
             let before = ranges.columns.clone();
             for (column, term, guards) in &flows {
-                let range = Scope {
-                    ranges: &ranges,
-                    input: None,
-                    guards: guards.clone(),
-                    locals: Range::Own,
-                    error: None,
-                }
-                .range(term);
+                let range = Scope::new(&ranges, guards).range(term);
                 let range = if range == Range::Length { Range::Opaque } else { range };
                 ranges.columns.entry(*column).and_modify(|known| *known = range.max(*known));
             }
@@ -141,16 +129,32 @@ impl<'p> Ranges<'p> {
         self.column(rel, column) == Range::Unbounded || self.bits(rel, column).is_some_and(|bits| bits < 64)
     }
 
+    /// The places in a role's rules over state where an overflow may [last](super::lasting).
+    pub fn overflows(&self, role: RoleId) -> Vec<Exposed> {
+        let (stopping, mut found) = (super::lasting(self.p, role), BTreeMap::new());
+        for StateRule { id, rule } in state_rules(self.p, role).iter().filter(|_| !stopping.is_empty()) {
+            let firing = Firing::of_rule(self.p, rule);
+            for Calculation { expr, term, guards } in &firing.calculations {
+                let error = || self.error(None, term, &firing.guards.comparisons[..*guards], true);
+                if let Some(error) = stopping.contains(&expr.leaf).then(error).flatten() {
+                    found
+                        .insert(expr.leaf, Exposed { rule: *id, is_lasting: true, place: expr.place, error });
+                }
+            }
+        }
+        found.into_values().collect()
+    }
+
     /// The error that clients can cause in a term, where these comparisons hold.
     pub(super) fn error(
         &self,
         input: Option<RelId>,
         term: &proc_macro2::TokenStream,
         guards: &[Comparison],
+        only_overflows: bool,
     ) -> Option<&'static str> {
         let term = syn::parse2(term.clone()).ok()?;
-        let mut scope =
-            Scope { ranges: self, input, guards: guards.to_vec(), locals: Range::Own, error: None };
+        let mut scope = Scope { input, only_overflows, ..Scope::new(self, guards) };
         scope.locals = scope.range(&term);
         scope.visit_expr(&term);
         scope.error
@@ -210,6 +214,13 @@ struct Scope<'a> {
     /// The range of the names that closures and patterns bind.
     locals: Range,
     error: Option<&'static str>,
+    /// Whether divisions and indexes are ignored.
+    only_overflows: bool,
+}
+
+/// The range of a number that may be anything, and that comes from a value of this range.
+fn opened_by(range: Range) -> Range {
+    if range == Range::Own { Range::Own } else { Range::Unbounded }
 }
 
 fn text(e: &syn::Expr) -> String {
@@ -220,6 +231,11 @@ fn number(e: &syn::Expr) -> Option<u128> {
     let syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(number), .. }) = bare(e) else { return None };
     number.base10_parse().ok()
 }
+
+/// The methods whose results are small if their operands are.
+const KEEPS_SMALL: &str = "abs abs_diff and_then at checked_add checked_div checked_sub clamp clone cloned copied count \
+    count_ones div_ceil expect filter first get index into into_iter is_empty is_none is_some iter last len majority map map_or \
+    max min of or rem_euclid saturating_add saturating_sub sum unsigned_abs unwrap unwrap_or unwrap_or_default";
 
 /// Whether a term is a number of which a few billions overflow 64 bits.
 fn is_large(e: &syn::Expr) -> bool {
@@ -244,7 +260,18 @@ fn is_user_pattern(shape: &str) -> bool {
         .any(|word| word.starts_with(char::is_uppercase) && !["Some", "Ok", "Err"].contains(&word))
 }
 
-impl Scope<'_> {
+impl<'a> Scope<'a> {
+    fn new(ranges: &'a Ranges<'a>, guards: &[Comparison]) -> Scope<'a> {
+        Scope {
+            ranges,
+            input: None,
+            guards: guards.to_vec(),
+            locals: Range::Own,
+            error: None,
+            only_overflows: false,
+        }
+    }
+
     /// The columns that a name of a term stands for.
     fn columns(&self, e: &syn::Expr) -> Option<(RelId, std::ops::Range<usize>)> {
         let syn::Expr::Path(name) = (if let syn::Expr::Call(call) = bare(e) { &*call.func } else { bare(e) })
@@ -320,13 +347,17 @@ impl Scope<'_> {
         let converted = |value: &syn::Expr, ty: &str| {
             let from =
                 self.columns(value).and_then(|(rel, at)| self.ranges.bits(rel, at.start)).unwrap_or(64);
+            // A negative number becomes a huge one.
+            if ty.starts_with('u') && self.may_be_negative(value) {
+                return if self.ranges.is_strict { Range::Unbounded } else { opened_by(self.range(value)) };
+            }
             self.range(value).min(if bits(ty).is_some_and(|to| to >= 64 && to > from) {
                 Range::Bounded
             } else {
                 Range::Unbounded
             })
         };
-        let opened = || if parts() == Range::Own { Range::Own } else { Range::Unbounded };
+        let opened = || opened_by(parts());
         if self.ranges.is_strict && self.may_be_large(e) {
             return Range::Unbounded;
         }
@@ -420,9 +451,10 @@ impl Scope<'_> {
                     .all(|factor| number(factor).is_none_or(|n| n > 1 << 10))
             }
             syn::Expr::Binary(shift) => matches!(shift.op, syn::BinOp::Shl(_)),
-            syn::Expr::MethodCall(call) => {
-                ["pow", "_mul", "_shl"].iter().any(|end| call.method.to_string().ends_with(end))
-            }
+            syn::Expr::Unary(unary) => matches!(unary.op, syn::UnOp::Not(_)),
+            syn::Expr::Cast(cast) => cast.ty.to_token_stream().to_string().starts_with('f'),
+            syn::Expr::MethodCall(call) => !KEEPS_SMALL.split(' ').any(|name| call.method == name),
+            syn::Expr::Call(call) if text(&call.func).contains(":: from_") => true,
             _ => is_large(e) || is_result(e) && !text(e).contains(":: from"),
         }
     }
@@ -434,6 +466,33 @@ impl Scope<'_> {
 
     fn is_signed(&self, e: &syn::Expr) -> bool {
         self.type_of(e).starts_with('i')
+    }
+
+    /// Whether a term has a signed part, and no guard gives it a floor.
+    fn may_be_negative(&self, e: &syn::Expr) -> bool {
+        struct Signed<'s>(&'s Scope<'s>, bool);
+        impl Visit<'_> for Signed<'_> {
+            fn visit_expr(&mut self, e: &syn::Expr) {
+                let is_signed = |ty: &str| {
+                    ty.split(|c: char| !c.is_alphanumeric())
+                        .any(|word| word.starts_with('i') && bits(word).is_some())
+                };
+                match (e, self.0.columns(e)) {
+                    (_, Some((rel, mut at))) => {
+                        self.1 |= at.any(|at| is_signed(&self.0.ranges.type_of(rel, at)))
+                    }
+                    (syn::Expr::Cast(cast), _) => self.1 |= is_signed(&cast.ty.to_token_stream().to_string()),
+                    (syn::Expr::MethodCall(call), _)
+                        if ["len", "unsigned_abs", "abs_diff"].iter().any(|name| call.method == name) => {}
+                    (syn::Expr::Unary(syn::ExprUnary { op: syn::UnOp::Neg(_), .. }), _) => self.1 = true,
+                    (syn::Expr::Path(path), _) => self.1 |= is_signed(&path.to_token_stream().to_string()),
+                    _ => syn::visit::visit_expr(self, e),
+                }
+            }
+        }
+        let mut signed = Signed(self, false);
+        signed.visit_expr(e);
+        signed.1 && self.compared(e, GREATER | EQUAL).iter().all(|floor| number(floor).is_none())
     }
 
     /// The greatest value of a term, if a number in the term or in a guard gives it.
@@ -482,7 +541,12 @@ impl Scope<'_> {
         // Subtracting a negative number overflows at the other end.
         let is_natural =
             !is_signed || self.compared(b, GREATER | EQUAL).iter().any(|floor| number(floor).is_some());
-        self.range(a).max(self.range(b)) >= if is_signed { Range::Unbounded } else { Range::Length }
+        let chosen = match (is_signed, self.ranges.is_strict) {
+            (true, _) => Range::Unbounded,
+            (false, true) => Range::Own,
+            (false, false) => Range::Length,
+        };
+        self.range(a).max(self.range(b)) >= chosen
             && !floors.iter().any(|floor| {
                 is_natural && text(floor) == text(b)
                     || least.is_some_and(|least| number(floor) >= Some(least))
@@ -508,6 +572,7 @@ impl Scope<'_> {
         use syn::BinOp::{Add, Div, Mul, Rem, Shl, Shr, Sub};
         let is_zero = |divisor: &syn::Expr| self.range(divisor) > Range::Opaque && !self.is_positive(divisor);
         let (fails, error) = match e {
+            _ if self.only_overflows && !super::lasting::is_overflowing(e) => return None,
             syn::Expr::Binary(syn::ExprBinary { left, op, right, .. }) => match op {
                 Add(_) => (self.overflows(left, "add", right), "this sum may overflow"),
                 Mul(_) => (self.overflows(left, "mul", right), "this product may overflow"),

@@ -107,7 +107,7 @@ impl Carried {
             format!("[{known}[{}].unwrap_or({})]", vars.join(", "), partition("0u64"))
         };
         let partitions = match &m.routing {
-            None => "[0u64]".to_owned(),
+            None | Some(Routing::Own) => "[0u64]".to_owned(),
             Some(Routing::By(e)) => one(e, &|key| format!("{role}.partition_of({key})")),
             Some(Routing::To(e)) => one(e, &|number| format!("({number}) % {role}.partitions()")),
             Some(Routing::All) => format!("0..{role}.partitions()"),
@@ -205,6 +205,7 @@ fn event(
         durable: false,
         ghost: false,
         routing: None,
+        equations: Vec::new(),
         delivery: Delivery::default(),
         replicated: false,
         call: None,

@@ -237,6 +237,8 @@ pub struct Relation {
     /// `routed ..`: which partition takes a message or request, or keeps a row of a table. `None` where the role is
     /// not partitioned, and for tables whose rows need not move when the number of partitions changes.
     pub routing: Option<Routing>,
+    /// `where ..`: the equations that hold between the columns of each row of a table.
+    pub equations: Vec<Expr>,
     /// The delivery options of a message.
     pub delivery: Delivery,
     /// `replicated table`: written by the sequencer, read by the partitions.
@@ -258,6 +260,16 @@ pub enum Routing {
     To(Expr),
     /// `routed to all`: every partition.
     All,
+    /// `routed to partition`: each partition keeps the rows that it has written, and nothing moves them.
+    Own,
+}
+
+/// `#[allow(placement)]`, as it is kept among the `docs` of a statement. No line of a comment has a line break.
+pub const EXEMPT: &str = "#[allow(placement)]\n";
+
+/// Whether the `docs` of a statement exempt it from the [check of placement](crate::placement).
+pub fn is_exempt(docs: &[String]) -> bool {
+    docs.iter().any(|line| line == EXEMPT)
 }
 
 /// The delivery options of a message. By default it arrives after any delay and in any order, and may be lost if the
@@ -540,7 +552,7 @@ pub struct Rule {
     pub body: Vec<Literal>,
     /// The enclosing `on` block and how many literals of `body` are its prefix.
     pub on: Option<(GroupId, usize)>,
-    /// Doc comment and comment lines directly before the rule, kept for printing.
+    /// Doc comment and comment lines directly before the rule, kept for printing, and [`EXEMPT`].
     pub docs: Vec<String>,
     /// The whole rule.
     pub place: Place,

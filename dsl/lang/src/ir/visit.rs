@@ -45,7 +45,7 @@ macro_rules! visitor {
                 }
             }
 
-            /// Visits `require`s, initial values, timers and routings, then rules, then properties.
+            /// Visits `require`s, initial values, timers, routings and equations, then rules, then properties.
             fn protocol(&mut self, protocol: & $($ir)? $($mut)? Protocol) {
                 self.exprs(& $($mut)? protocol.requires);
                 for relation in & $($mut)? protocol.relations {
@@ -57,6 +57,7 @@ macro_rules! visitor {
                     if let Some(Routing::By(e) | Routing::To(e)) = & $($mut)? relation.routing {
                         self.expr(e);
                     }
+                    self.exprs(& $($mut)? relation.equations);
                 }
                 for rule in & $($mut)? protocol.rules {
                     self.rule(rule);

@@ -220,7 +220,8 @@ pub struct RustExpr {
     /// The expression is evaluated before a literal to its left in the rule, which may be meant to guard it. An
     /// arithmetic error then still cancels the match, but is not reported.
     pub early: bool,
-    /// An arithmetic error stops the node. Such an expression is never `early`.
+    /// An arithmetic error stops the node; in a rule over state, an overflow that [lasts](crate::effects::lasting). Such an
+    /// expression is never `early`.
     pub stops: bool,
 }
 

@@ -98,6 +98,8 @@ pub struct Relation {
     /// Whether a row can ever vanish: be deleted, replaced, merged or retracted. If not, an engine may omit all handling
     /// of deletions.
     pub removable: bool,
+    /// A view whose rules may stop the node by an overflow, so they must see every change.
+    pub may_overflow: bool,
     /// Whether a delta pipeline or a recomputation probes the relation. These run while some views are not yet released.
     /// If none does, the relation is read only when it is up to date.
     pub probed_by_deltas: bool,

@@ -104,6 +104,7 @@ impl super::Printer<'_> {
         let (words, e) = match &relation.routing {
             None => return Vec::new(),
             Some(Routing::All) => return fixed("routed to all"),
+            Some(Routing::Own) => return fixed("routed to partition"),
             Some(Routing::By(e)) => ("routed by", e),
             Some(Routing::To(e)) => ("routed to", e),
         };
@@ -237,6 +238,10 @@ impl super::Printer<'_> {
                 out.extend(fixed(Self::keyword(relation)?));
                 out.extend(call(&relation.name, keyed(relation)));
                 out.extend(self.routing(relation));
+                for (at, equation) in relation.equations.iter().enumerate() {
+                    out.extend(fixed(if at == 0 { "where" } else { "," }));
+                    out.extend(self.expr(equation));
+                }
             }
         }
         Some(out)

@@ -34,6 +34,12 @@ pub fn print_macro(ir: &Protocol) -> String {
     format!("anabranch::protocol! {{\n{}}}\n", crate::layout::arrange(&printer.out, 4))
 }
 
+/// An expression without lookups or aggregates, on one line.
+pub fn expr_text(e: &crate::ir::Expr) -> String {
+    let tokens = crate::token::lex::from_stream(e.tokens.stream());
+    crate::layout::arrange(&tokens, 0).lines().collect()
+}
+
 /// The tokens of the canonical text without its comments. Unlike the text, they do not depend on the formatter.
 pub fn tokens_without_comments(ir: &Protocol) -> Vec<String> {
     let mut bare = ir.clone();
@@ -68,9 +74,12 @@ impl<'a> Printer<'a> {
 
     /// A statement with its documentation; `end` is `;` or `{`.
     fn statement(&mut self, docs: &[String], mut toks: Vec<Tok>, end: &str) {
-        for line in docs {
+        for line in docs.iter().filter(|line| *line != crate::ir::EXEMPT) {
             let text = if line.is_empty() { "///".to_string() } else { format!("/// {line}") };
             self.line(vec![Tok::new(Kind::LineComment, text)]);
+        }
+        if crate::ir::is_exempt(docs) {
+            self.line(vec![Tok::new(Kind::LineComment, crate::ir::EXEMPT.trim_end())]);
         }
         let kind = if end == "{" { Kind::Open } else { Kind::Op };
         toks.push(Tok::new(kind, end));

@@ -548,6 +548,7 @@ fn plain(name: &str, role: Option<RoleId>, kind: RelationKind, key: Option<usize
         durable: false,
         ghost: false,
         routing: None,
+        equations: Vec::new(),
         delivery: Default::default(),
         replicated: false,
         call: None,

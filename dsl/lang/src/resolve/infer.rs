@@ -121,7 +121,7 @@ fn pass(
     for (i, relation) in p.relations.iter().enumerate() {
         let role = relation.role.map(|r| p.role(p.family(r)).name.as_str());
         with(role, &mut |walk| match &relation.kind {
-            _ if relation.routing.is_some() => {
+            _ if relation.routing.is_some() || !relation.equations.is_empty() => {
                 for (column, ty) in relation.columns.iter().zip(walk.env.columns[i].clone()) {
                     walk.bind(&column.name, column.place.0, &ty);
                 }

@@ -102,13 +102,21 @@ impl Resolver {
         }
     }
 
-    /// `routed ..` of a declaration.
+    /// `routed ..` and `where ..` of a declaration.
     fn routing(&mut self, rel: RelId, ast: &ast::Relation, errors: &mut Vec<Diagnostic>) {
-        let Some(routing) = &ast.routing else { return };
+        if ast.routing.is_none() && ast.equations.is_empty() {
+            return;
+        }
         let declared = self.protocol.relations[rel.index()].clone();
         if declared.place.0.start() != ast.name.span().start() {
             return;
         }
+        let equations = ast
+            .equations
+            .iter()
+            .filter_map(|raw| self.rules(errors).over_columns(&declared, raw, "an equation"));
+        self.protocol.relations[rel.index()].equations = equations.collect();
+        let Some(routing) = &ast.routing else { return };
         let found = self.rules(errors).routing(&declared, routing);
         // An invalid routing is already reported. A placeholder avoids a second error about a missing routing.
         let nothing = || Expr {

@@ -117,11 +117,16 @@ impl<'a> Rules<'a> {
 
     /// `routed ..`: an expression over the columns alone, since clients and other nodes evaluate it as well.
     pub fn routing(&mut self, relation: &Relation, routing: &ast::Routing) -> Option<Routing> {
-        let (raw, by) = match routing {
-            ast::Routing::All(_) => return Some(Routing::All),
-            ast::Routing::By(raw) => (raw, true),
-            ast::Routing::To(raw) => (raw, false),
-        };
+        Some(match routing {
+            ast::Routing::All(_) => Routing::All,
+            ast::Routing::Own => Routing::Own,
+            ast::Routing::By(raw) => Routing::By(self.over_columns(relation, raw, "a routing")?),
+            ast::Routing::To(raw) => Routing::To(self.over_columns(relation, raw, "a routing")?),
+        })
+    }
+
+    /// Resolves `what`, which is evaluated on single rows of a relation.
+    pub fn over_columns(&mut self, relation: &Relation, raw: &Raw, what: &str) -> Option<Expr> {
         self.has_broken_literal = false;
         let mut leaves = self.leaves(None);
         leaves.bound = relation.columns.iter().map(|c| (c.name.clone(), c.place.0)).collect();
@@ -137,14 +142,14 @@ impl<'a> Rules<'a> {
                     Diagnostic::error(
                         "routing",
                         foreign.ident.span(),
-                        format!("a routing depends on the columns alone, not on `{}`", foreign.ident),
+                        format!("{what} depends on the columns alone, not on `{}`", foreign.ident),
                     )
                     .help("senders and clients evaluate it too: it may use columns, constants and functions"),
                 );
                 return None;
             }
         }
-        Some(if by { Routing::By(expr) } else { Routing::To(expr) })
+        Some(expr)
     }
 
     /// Resolves a property: `never`, `sometimes` or `eventually`.

@@ -29,7 +29,8 @@ pub(crate) fn silence(block: &[TokenTree], diagnostics: &mut Vec<Diagnostic>) {
         let within = |(place, _): &(Span, String)| (all.start()..all.end()).contains(&place.start());
         let points_here = |d: &Diagnostic| within(&d.primary) || d.labels.iter().any(within);
         for attribute in &statement[..attributes] {
-            for code in codes(attribute).unwrap_or_default() {
+            // `placement` is an error, and its check reads the attribute from the IR.
+            for code in codes(attribute).into_iter().flatten().filter(|code| code != "placement") {
                 let before = diagnostics.len();
                 diagnostics.retain(|d| d.severity == Severity::Error || d.code != code || !points_here(d));
                 if diagnostics.len() == before {

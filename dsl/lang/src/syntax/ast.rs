@@ -77,6 +77,8 @@ pub enum Routing {
     To(Raw),
     /// `routed to all`.
     All(Span),
+    /// `routed to partition`.
+    Own,
 }
 
 /// A declared relation.
@@ -96,6 +98,8 @@ pub struct Relation {
     pub replicated: Option<Span>,
     /// `routed ..`.
     pub routing: Option<Routing>,
+    /// The equations after `where`.
+    pub equations: Vec<Raw>,
     /// `once`, `ordered`, `logged`, `sealed`.
     pub delivery: Delivery,
     /// Its columns, unless they follow from the first rule.

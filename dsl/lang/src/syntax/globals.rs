@@ -203,6 +203,7 @@ pub(super) fn communication(docs: Vec<String>, c: &mut Cursor, word: &str) -> Re
         ghost: None,
         replicated: None,
         routing: routes,
+        equations: Vec::new(),
         delivery: declared_delivery,
         columns,
         key,

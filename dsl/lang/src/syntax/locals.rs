@@ -74,6 +74,7 @@ pub(super) fn local(
                 ghost,
                 replicated,
                 routing: None,
+                equations: Vec::new(),
                 delivery: Default::default(),
                 columns: Vec::new(),
                 key: None,
@@ -90,6 +91,7 @@ pub(super) fn local(
             ghost,
             replicated,
             routing: None,
+            equations: Vec::new(),
             delivery: Default::default(),
             columns: Vec::new(),
             key,
@@ -105,10 +107,11 @@ pub(super) fn local(
     } else {
         columns(c.group(Delimiter::Parenthesis, "columns in parentheses")?)?
     };
-    let mut routes = None;
+    let (mut routes, mut equations) = (None, Vec::new());
     let kind = match what.as_str() {
         "table" => {
             routes = routing(c)?;
+            equations = super::routes::equations(c)?;
             Kind::Table
         }
         "event" => Kind::Event,
@@ -146,6 +149,7 @@ pub(super) fn local(
         ghost,
         replicated,
         routing: routes,
+        equations,
         delivery: Default::default(),
         columns,
         key,

@@ -1,4 +1,4 @@
-//! Parses routings (`routed ..`) and delivery options (`once`, `ordered`, `logged`, `sealed`).
+//! Parses routings (`routed ..`), equations (`where ..`) and delivery options (`once`, `ordered`, `logged`, `sealed`).
 //!
 //! In canonical text the options are separated by commas (`to ender routed by txn, ordered, logged`). The comma after
 //! the role or after a routing is optional.
@@ -29,7 +29,8 @@ pub(super) fn routing(c: &mut Cursor) -> Result<Option<Routing>, Diagnostic> {
     };
     let span = c.span();
     let mut n = split_commas(c.rest(), false).first().map_or(0, |part| part.len());
-    // The initial value of a var, or a delivery option, may follow without a comma.
+    // Equations, the initial value of a var, or a delivery option may follow without a comma.
+    n = (0..n).find(|at| is_word(c.look(*at), "where")).unwrap_or(n);
     n = find_assign(&c.rest()[..n]).unwrap_or(n);
     while n > 1 && is_delivery(c.look(n - 1)) {
         n -= 1;
@@ -44,9 +45,20 @@ pub(super) fn routing(c: &mut Cursor) -> Result<Option<Routing>, Diagnostic> {
     let raw = Raw::new(c.take(n), span);
     Ok(Some(match &raw.tokens[..] {
         [TokenTree::Ident(all)] if !by && all == "all" => Routing::All(span),
+        [TokenTree::Ident(own)] if !by && own == "partition" => Routing::Own,
         _ if by => Routing::By(raw),
         _ => Routing::To(raw),
     }))
+}
+
+/// `where a == f(b), ..`, if that is next.
+pub(super) fn equations(c: &mut Cursor) -> Result<Vec<Raw>, Diagnostic> {
+    let Some(span) = c.eat_word("where") else { return Ok(Vec::new()) };
+    if c.is_empty() {
+        return Err(c.expected("an equation between columns"));
+    }
+    let rest = c.take(c.rest().len());
+    Ok(split_commas(rest, false).iter().map(|equation| Raw::new(equation, span)).collect())
 }
 
 /// `once`, `ordered`, `logged` and `sealed`.

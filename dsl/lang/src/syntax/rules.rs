@@ -299,6 +299,9 @@ pub fn on(docs: Vec<String>, tokens: &[TokenTree], errors: &mut Vec<Diagnostic>)
     if let Some(first) = rules.first_mut() {
         first.docs.splice(0..0, docs.iter().cloned());
     }
+    if crate::ir::is_exempt(&docs) {
+        rules.iter_mut().skip(1).for_each(|rule| rule.docs.push(crate::ir::EXEMPT.into()));
+    }
     Some(On { docs, prefix, rules, span })
 }
 
@@ -396,6 +399,11 @@ pub(crate) fn docs_of(tokens: &[TokenTree]) -> (Vec<String>, &[TokenTree]) {
             if text.is_empty() {
                 docs.push(String::new());
             }
+        }
+        if super::allowed::codes(&tokens[i + 1])
+            .is_some_and(|codes| codes.iter().any(|code| code == "placement"))
+        {
+            docs.push(crate::ir::EXEMPT.into());
         }
         i += 2;
     }

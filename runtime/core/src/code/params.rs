@@ -72,7 +72,7 @@ pub fn check_first(
     let mut env = crate::node::Env { layout: layout.clone().into(), position: position((0, 0)), params };
     let lacks = |position| {
         env.position = position;
-        leaves.eval(leaf, &[], &env).is_none()
+        leaves.eval(leaf, &[], &env).is_err()
     };
     if positions.any(lacks) {
         problems

@@ -327,8 +327,26 @@ pub struct TableInfo {
     pub ghost: bool,
     /// Whether each row belongs to a partition, and to which.
     pub routing: TableRouting,
+    /// What its declaration says of each row, after `where`.
+    pub equations: &'static [Equation],
     /// Columns.
     pub columns: Vec<(&'static str, Schema)>,
+}
+
+/// An equation between the columns of a table, on which routings may rely.
+#[derive(Clone, Copy, Debug)]
+pub struct Equation {
+    /// As it is written.
+    pub text: &'static str,
+    /// Gives 1 for a row that keeps it.
+    pub value: RowRoute,
+}
+
+impl Equation {
+    /// Whether a row keeps it.
+    pub fn holds(&self, row: &Value) -> bool {
+        (self.value)(row) == Some(1)
+    }
 }
 
 /// A table or view of which another part keeps a durable copy. The copy receives each row when it is new.
@@ -412,7 +430,7 @@ impl Purpose {
 /// Which partitions keep the rows of a table.
 #[derive(Clone, Copy, Debug)]
 pub enum TableRouting {
-    /// Not declared. Rows cannot be moved when the number of partitions changes.
+    /// Not declared, or `routed to partition`. Rows cannot be moved when the number of partitions changes.
     Undeclared,
     /// Each row is stored in one partition.
     By(RowRoute),

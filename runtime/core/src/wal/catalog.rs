@@ -167,7 +167,16 @@ impl Catalog {
             let undeclared = gone.into_iter().find(|column| !migrations.drops(name, Some(column)));
             let undeclared = undeclared.map(|column| migrations::undeclared(name, Some(column)));
             let before = problems.len();
-            let new = found.map(|new| self.relation(old, other, new, firsts, &mut problems));
+            let mut new = found.map(|new| self.relation(old, other, new, firsts, &mut problems));
+            // A generated table holds rows of others as tuples, so its type changes with theirs. It is usually empty.
+            if problems.len() > before && self.purpose(name).is_in_flight() {
+                problems.truncate(before);
+                new = None;
+                missed = Some(format!(
+                    "`{name}` has messages in flight, whose columns this version changes: run all nodes with the \
+                     earlier version, without clients, and stop them gracefully"
+                ));
+            }
             if problems.len() > before {
                 // A renamed column also looks new, and `rename` is then the remedy for both.
                 problems.splice(before..before, undeclared.clone());

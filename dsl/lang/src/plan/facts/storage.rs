@@ -20,7 +20,7 @@ pub(crate) fn decide(plan: &mut RolePlan, rules: &[Rule]) {
             ViewKind::Aggregate(spec) => {
                 let [rule] = own[..] else { panic!("an aggregated view has one rule") };
                 columns(plan, spec, rule);
-                match group_size(plan, view, spec, rule) {
+                match group_size(plan, view, spec, rule).filter(|_| !plan.relation(view).may_overflow) {
                     Some(storage) => storage,
                     None if spec.merges => ViewStorage::Counts,
                     None => ViewStorage::Set,

@@ -8,7 +8,7 @@ use super::builder::Builder;
 use super::ranges::Probe;
 use crate::expr::{free, may_fail};
 use crate::ir;
-use crate::resolve::types::INTEGERS;
+use crate::resolve::types::{INTEGERS, is_builtin};
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote};
 use syn::{BinOp, Expr};
@@ -98,10 +98,59 @@ impl Bounds<'_> {
 
     /// The bound of a `condition` that says that `low` is below `high`.
     fn comparison(&self, low: &Expr, high: &Expr, condition: TokenStream) -> Option<Bound> {
+        if !self.compare_in_order(low, high) {
+            return None;
+        }
         match (self.is_known(low), self.is_known(high)) {
             (true, false) => Some(self.bound(self.columns(high)?, true, condition)),
             (false, true) => Some(self.bound(self.columns(low)?, false, condition)),
             _ => None,
+        }
+    }
+
+    /// Whether comparing two values follows the order of their types. A user's `PartialOrd` between two types need not, so
+    /// they must have equal types, or only built-in ones.
+    fn compare_in_order(&self, a: &Expr, b: &Expr) -> bool {
+        let declared = |e: &Expr| match (self.condition.variable(e), e) {
+            (Some(slot), _) => self.probe.rule.vars[slot.index()].ty.clone(),
+            (None, Expr::Path(path)) => self
+                .b
+                .protocol
+                .params
+                .iter()
+                .find(|param| path.path.is_ident(&param.name))
+                .map(|param| param.ty.clone()),
+            _ => None,
+        };
+        let type_of = |e: &Expr| declared(e).map(|ty| self.b.protocol.resolved(&ty));
+        // `Option` and tuples compare only with their own type.
+        let is_closed = |e: &Expr| match e {
+            Expr::Call(call) => is_some(call),
+            Expr::Tuple(_) => true,
+            _ => type_of(e).is_some_and(|ty| ty.starts_with('(') || ty.starts_with("Option <")),
+        };
+        let is_plain = |e: &Expr| {
+            let is_built_in = |ty: String| {
+                let mut words = ty.split(' ').filter(|word| word.starts_with(char::is_alphabetic));
+                words.all(|word| is_builtin(self.b.protocol, word))
+            };
+            // A constant or a field may have any type.
+            let has_type = |name: &String| {
+                name.starts_with("__hole")
+                    || syn::parse_str(name).ok().and_then(|e| type_of(&e)).is_some_and(is_built_in)
+            };
+            matches!(e, Expr::Cast(_)) || names(e).iter().all(has_type) && !has_other_path(e)
+        };
+        match (a, b) {
+            (Expr::Paren(inner), other) | (other, Expr::Paren(inner)) => {
+                self.compare_in_order(&inner.expr, other)
+            }
+            _ => {
+                is_closed(a)
+                    || is_closed(b)
+                    || type_of(a).is_some() && type_of(a) == type_of(b)
+                    || is_plain(a) && is_plain(b)
+            }
         }
     }
 
@@ -231,6 +280,20 @@ impl Bounds<'_> {
 
 fn is_some(call: &syn::ExprCall) -> bool {
     call.args.len() == 1 && matches!(&*call.func, Expr::Path(path) if path.path.is_ident("Some"))
+}
+
+/// Whether an expression has a path with several segments, other than a constant of an integer type.
+fn has_other_path(e: &Expr) -> bool {
+    struct Paths(bool);
+    impl syn::visit::Visit<'_> for Paths {
+        fn visit_expr_path(&mut self, e: &syn::ExprPath) {
+            let is_of_integer = INTEGERS.iter().any(|ty| e.path.segments[0].ident == ty);
+            self.0 |= e.path.segments.len() > 1 && !is_of_integer;
+        }
+    }
+    let mut paths = Paths(false);
+    syn::visit::Visit::visit_expr(&mut paths, e);
+    paths.0
 }
 
 /// The names that an expression uses as values.

@@ -59,7 +59,7 @@ impl<'a> Builder<'a> {
             prefixes: BTreeMap::new(),
             typed: typed(protocol),
             keys: Keys::of_nodes(protocol),
-            stopping: crate::effects::stopping(protocol, role),
+            stopping: &crate::effects::stopping(protocol, role) | &crate::effects::lasting(protocol, role),
             sent_once: Keys::of(protocol).sent_once(),
         };
         for (i, relation) in protocol.relations.iter().enumerate() {
@@ -156,6 +156,7 @@ impl<'a> Builder<'a> {
             watchers: vec![],
             track: Track::default(),
             removable: false,
+            may_overflow: false,
             probed_by_deltas: false,
             probed: false,
             read_by_host: false,

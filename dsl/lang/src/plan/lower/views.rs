@@ -5,7 +5,7 @@ use super::super::step::{RecursiveUnit, Standing, Unit};
 use super::super::types::*;
 use super::builder::Builder;
 use super::logical::{Atom, Lit, Pat, Rule};
-use super::order::{From, Purpose, pipeline};
+use super::order::{From, Purpose, error_stops, pipeline, stops};
 use crate::components::components;
 
 /// The result of lowering the rules over state.
@@ -27,6 +27,10 @@ pub fn views(b: &mut Builder<'_>) -> Views {
     for rule in &rules {
         let head = target(rule).index();
         needs[head].extend(rule.reads().iter().map(|r| r.index()));
+        let view = &mut b.relations[head];
+        view.may_overflow |= rule.body.iter().any(stops)
+            || rule.emit.exprs().into_iter().any(error_stops)
+            || matches!(&view.class, Class::View { kind: ViewKind::Aggregate(spec), .. } if spec.head.iter().any(error_stops));
     }
     let mut units = vec![];
     let mut recursive = vec![];
@@ -56,6 +60,7 @@ pub fn views(b: &mut Builder<'_>) -> Views {
                 if let Lit::Atom(atom) = lit
                     && !matches!(b.at(atom.rel).class, Class::Instances(_))
                 {
+                    let body = uncounted_before(&body, at);
                     let p = pipeline(b, rule, &body, From::Atom(at, Source::Change), Purpose::Delta, 0);
                     b.relations[atom.rel.index()].deltas.push(p);
                     waits |= !atom.negated;
@@ -80,6 +85,18 @@ pub fn views(b: &mut Builder<'_>) -> Views {
         standing.push(Standing { rule, table, view, index });
     }
     Views { units, recursive, init, standing }
+}
+
+/// The body for a pipeline that starts at the atom `at`. An overflow counts once for each match of the literals to its left,
+/// and a change of an atom to its right does not alter those.
+fn uncounted_before(body: &[Lit], at: usize) -> Vec<Lit> {
+    let mut body = body.to_vec();
+    for lit in &mut body[..at] {
+        if let Lit::If(PExpr::Rust(e)) | Lit::Let(_, PExpr::Rust(e)) | Lit::For(_, PExpr::Rust(e)) = lit {
+            e.stops = false;
+        }
+    }
+    body
 }
 
 /// The view that a rule over state derives.
@@ -158,6 +175,7 @@ fn unit(b: &mut Builder<'_>, rules: &[Rule], members: Vec<RelIx>, number: usize)
                         panic!("`{}` depends on its own negation", b.at(atom.rel).name);
                     }
                     recurs = true;
+                    let body = uncounted_before(&body, at);
                     let p = pipeline(b, rule, &body, From::Atom(at, Source::Change), work.clone(), 0);
                     unit.steps.push(p);
                 } else if !b.at(atom.rel).dirties.contains(&number) {
