@@ -42,7 +42,8 @@ pub use coordinate::{Converted, Host, Rescaling, Service, Stopped};
 pub use error::{RescaleError, SupervisorError};
 #[doc(hidden)]
 pub use link::{Link, serve};
-pub(crate) use relations::misplaced;
+pub use plan::{ForeignRows, Misplaced};
+pub(crate) use relations::{broken_equation, misplaced};
 
 use crate::data_dir::Nodes;
 use crate::deploy::{Deployment, Durability};
@@ -82,14 +83,13 @@ pub fn rescale(
     Ok(rescale_roles(protocol, deployment, &[(role, partitions)], false)?.remove(0))
 }
 
-/// Like [`rescale`], for several roles at once. Returns a result for each. With `keeps_foreign_rows`, shards may be
-/// cloned although the clones cannot remove each other's data. All roles get the `replicas` of `deployment`, so
-/// `roles` may be empty.
+/// Like [`rescale`], for several roles at once. Returns a result for each. A `bool` for `foreign_rows` sets
+/// [`ForeignRows::are_kept`]. All roles get the `replicas` of `deployment`, so `roles` may be empty.
 pub fn rescale_roles(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     roles: &[(&str, u32)],
-    keeps_foreign_rows: bool,
+    foreign_rows: impl Into<ForeignRows>,
 ) -> std::result::Result<Vec<Rescaled>, RescaleError> {
     if let Err(error) = crate::start::check(protocol, deployment) {
         return refused(error.to_string());
@@ -115,7 +115,7 @@ pub fn rescale_roles(
 
     let host = Host::local(protocol, &after, &after.data_dir, None);
     let mut rescaling =
-        Rescaling::new(protocol, &after, protocol.name, vec![host]).keep_foreign_rows(keeps_foreign_rows);
+        Rescaling::new(protocol, &after, protocol.name, vec![host]).foreign_rows(foreign_rows.into());
     rescaling.reroute(roles.iter().map(|(role, _)| role.to_string()).collect());
     let converted = rescaling.run(&Stopped, &|| Ok(()))?.unwrap_or_default();
     let rescaled = |&(role, partitions): &(&str, u32)| {

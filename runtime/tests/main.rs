@@ -7,6 +7,7 @@ mod costs;
 mod data_dirs;
 mod facts;
 mod flood;
+mod misplaced;
 mod replicas;
 mod scaled;
 mod ui;

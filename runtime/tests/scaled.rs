@@ -86,7 +86,7 @@ anabranch::protocol! {
     role store, partitioned;
     request put(x: u64) -> () at store routed by x;
     at store {
-        durable table kept(x: u64);
+        durable table kept(x: u64) routed to partition;
         durable var same(x: u64) routed to all = 3;
         on put(req, x), same(_) {
             kept(x) <=;

@@ -102,7 +102,7 @@ mod graph {
         request put(key: u64, n: u64) -> () at store routed by key;
         request get(key: u64) -> (n: u64) at store routed by key;
         at store {
-            durable table edge(from: u64, to: u64);
+            durable table edge(from: u64, to: u64) routed to partition;
             view path(from: u64, to: u64);
             path(from, to) <= edge(from, to);
             path(from, to) <= path(from, via), edge(via, to);
@@ -121,7 +121,7 @@ mod growing_graph {
         request put(key: u64, n: u64) -> () at store routed by key;
         request get(key: u64) -> (n: u64) at store routed by key;
         at store {
-            durable table edge(from: u64, to: u64);
+            durable table edge(from: u64, to: u64) routed to partition;
             view path(from: u64, to: u64);
             path(from, to) <= edge(from, to);
             path(from, to) <= path(from, via), edge(via, to);

@@ -55,7 +55,7 @@ anabranch::protocol! {
         notes(String::from("match"), or_cancel!(2 * 3)) <= calculate(_, x, y, _), if or_cancel!(matches!(x - y, 1 | 2));
         notes(String::from("steps"), or_cancel!({ let mut all = 0; for n in &list { all += n * 2; } all })) <=
             calculate(_, .., list);
-        view total(sum(n)) <= notes(_, n);
+        view total(or_cancel!(sum(n))) <= notes(_, n);
         reply calculate(req) <~ calculate(req, ..);
 
         table owed(job: u64 => delay: Duration);
@@ -74,6 +74,7 @@ struct World {
     node: Box<dyn Node>,
     now_ms: u64,
     asked: u64,
+    log: Vec<u8>,
 }
 
 /// The responses, and the number of matches with arithmetic errors, with a rule's position.
@@ -92,22 +93,32 @@ impl World {
             node: protocol.node(Setup { params, ..Setup::first(layout, position) }),
             now_ms: 0,
             asked: 0,
+            log: Vec::new(),
         }
     }
     fn ask(&mut self, name: &str, args: &[u8]) -> Done {
+        self.attempt(name, args).expect("no broken rule")
+    }
+    fn attempt(&mut self, name: &str, args: &[u8]) -> Result<Done, String> {
         let requests = &self.protocol.requests;
         let tag = requests.iter().find(|r| r.name == name).expect("a request").tag;
         self.asked += 1;
         let req = Req { session: 7, number: self.asked };
         self.node.request(tag, req, &mut Reader::new(args)).expect("its own arguments");
-        self.tick()
+        self.macro_step()
     }
     fn tick(&mut self) -> Done {
+        self.macro_step().expect("no broken rule")
+    }
+    fn macro_step(&mut self) -> Result<Done, String> {
         let mut out = Outbox::default();
         loop {
-            self.node.tick(&TickArgs { now_ms: self.now_ms, seed: 5 }, &mut out).expect("no broken rule");
+            self.node
+                .tick(&TickArgs { now_ms: self.now_ms, seed: 5 }, &mut out)
+                .map_err(|broken| broken.message)?;
             if !self.node.deferred() {
-                return (std::mem::take(&mut out.replies), out.lost.take());
+                self.log.append(&mut out.log);
+                return Ok((std::mem::take(&mut out.replies), out.lost.take()));
             }
         }
     }
@@ -179,6 +190,95 @@ fn each_operation_has_a_value_or_gives_nothing() {
     assert!(check(0, 0, &[], &["quotient", "place", "range", "match"], 1) >= 3);
     let over = ["sum", "shift", "power", "place", "closure", "fold", "range", "minus", "match", "steps"];
     assert!(check(u64::MAX, 64, &[u64::MAX, 1], &over, 0) >= 7);
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+pub struct Price {
+    currency: u64,
+    cents: u64,
+}
+
+impl PartialEq<u64> for Price {
+    fn eq(&self, cents: &u64) -> bool {
+        self.cents == *cents
+    }
+}
+
+impl PartialOrd<u64> for Price {
+    fn partial_cmp(&self, cents: &u64) -> Option<std::cmp::Ordering> {
+        self.cents.partial_cmp(cents)
+    }
+}
+
+anabranch::protocol! {
+    protocol till;
+    use crate::values::Price;
+    role node;
+    param factor: u64 = 1;
+    request buy(amount: u64) -> (charged: u64) at node;
+    request may(spent: u64, more: u64) -> (allowed: bool) at node;
+    request book(k: u64, n: u64) -> () at node;
+    request offer(currency: u64, cents: u64) -> () at node;
+    request below(limit: u64) -> () at node;
+
+    #[allow(arithmetic)]
+    at node {
+        table sold(charged: u64);
+        event price(req => amount * 250) <= buy(req, amount);
+        on buy(req, _), let cents = price[req].unwrap_or(0) { sold(cents) <+; reply buy(req, cents) <~; }
+
+        event over(req) <= may(req, spent, more), if spent + more > 100;
+        reply may(req, false) <~ over(req);
+        reply may(req, true) <~ may(req, ..), !over(req);
+
+        durable table booked(k: u64 => n: u64);
+        booked(k, max(n)) <+ book(_, k, n);
+        reply book(req) <~ book(req, ..);
+        view total(=> sum(n * factor)) <= booked(_, n);
+        view share(k => 100 / n) <= booked(k, n);
+
+        table prices(price: Price);
+        table cheap(price: Price);
+        on offer(req, currency, cents) { prices(Price { currency, cents }) <=; reply offer(req) <~; }
+        cheap(p) <= below(_, limit), prices(p), if p < limit;
+        reply below(req) <~ below(req, _);
+    }
+}
+
+#[test]
+fn no_effect_follows_from_a_value_that_failed() {
+    for (request, args) in [("buy", &[1 << 63][..]), ("may", &[50, u64::MAX])] {
+        let error = World::of(till::protocol(), &[]).attempt(request, &numbers(args)).unwrap_err();
+        assert!(error.contains("arithmetic error"), "{request}: {error}");
+    }
+}
+
+#[test]
+fn an_overflow_in_a_view_fails_its_input_but_no_recovery() {
+    let mut world = World::of(till::protocol(), &[]);
+    // A division by zero drops its match.
+    assert!(world.ask("book", &numbers(&[1, 0])).1.is_some() && world.rows("share").is_empty());
+    world.log.clear();
+    world.ask("book", &numbers(&[1, 1 << 63]));
+    let error = world.attempt("book", &numbers(&[2, 1 << 63])).unwrap_err();
+    assert!(error.contains("would leave a row missing"), "{error}");
+
+    let mut later = World::of(till::protocol(), &[("factor", 2)]);
+    later.node.replay(&mut Reader::new(&world.log)).expect("its own log");
+    assert!(later.tick().1.is_some() && later.rows("total").is_empty());
+    later.ask("book", &numbers(&[1, 3]));
+    assert_eq!(later.rows("total"), [Value::tuple([Value::Int(6)])]);
+    assert!(later.attempt("book", &numbers(&[1, 1 << 63])).is_err());
+}
+
+#[test]
+fn a_comparison_with_another_type_sees_all_rows() {
+    let mut world = World::of(till::protocol(), &[]);
+    for offer in [[1, 5], [1, 900], [2, 7], [3, 8]] {
+        world.ask("offer", &numbers(&offer));
+    }
+    world.ask("below", &numbers(&[100]));
+    assert_eq!(world.rows("cheap").len(), 3);
 }
 
 #[test]
@@ -337,7 +437,7 @@ anabranch::protocol! {
         table used(k: u64 => n: u64);
         used(k, max(n)) <+ set(_, k, n);
         view over(n: u64);
-        over(sum(n) - 10) <= used(_, n);
+        over(or_cancel!(sum(n) - 10)) <= used(_, n);
         limit(n) <+ set(_, 0, _), over(n);
         reply set(req) <~ set(req, ..);
         reply nth(req, all[i as usize]) <~ nth(req, all, i);

@@ -21,7 +21,7 @@ impl<'a> Task<'a> {
         let Change { protocol, deployment, from, .. } = self.change;
         let rescaling = Rescaling::new(*protocol, deployment, from, hosts)
             .with_old_partitions(self.change.old_partitions())
-            .keep_foreign_rows(self.args.keep_foreign_rows);
+            .foreign_rows(self.args.foreign_rows());
         if self.args.check {
             rescaling.check().map_err(failed)?;
             self.print_outcome(

@@ -39,7 +39,7 @@ anabranch::protocol! {
     request order(k: u64) -> () at desk routed by k;
     call charge(k: u64) -> (done: bool) at desk;
     at desk {
-        durable table owed(k: u64);
+        durable table owed(k: u64) routed to partition;
         timer again(k: u64) every 50ms while owed(k);
         on order(req, k) { owed(k) <=; reply order(req) <~; }
         charge(k) <~ again(k);

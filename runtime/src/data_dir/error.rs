@@ -105,6 +105,13 @@ pub enum StoreError {
         /// The role's number of partitions.
         partitions: u32,
     },
+    /// A stored row does not keep an equation of its table.
+    BrokenEquation {
+        /// The table that has the row.
+        table: String,
+        /// The equation, as it is written after `where`.
+        equation: &'static str,
+    },
     /// A peer knows an incarnation of this node that the data directory does not contain.
     Superseded {
         /// This node's name.
@@ -281,6 +288,13 @@ impl fmt::Display for StoreError {
                  version, so they would not be found\n  \
                  help: stop all nodes, and move the rows with this version: `anabranch rescale DEPLOYMENT \
                  --partitions {role}={partitions}`. If that is refused, return to the earlier version"
+            ),
+            StoreError::BrokenEquation { table, equation } => write!(
+                f,
+                "`{table}` has a stored row for which `{equation}` does not hold. This version relies on that \
+                 equation, and would not find the row\n  \
+                 help: keep the earlier version, and correct the rows with its rules; or scale the protocol by \
+                 another key"
             ),
             StoreError::Met(file) => write!(
                 f,

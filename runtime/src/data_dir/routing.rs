@@ -2,7 +2,7 @@
 //!
 //! A fingerprint does not cover Rust functions, so each start evaluates them. A partition's own rows serve as input
 //! where tables declare their routing. Elsewhere the node keeps samples of what was routed to it, in the file
-//! `routing`: requests, commands of state machines, and a shard's rows, since a clone may have foreign ones too.
+//! `routing`: requests, and commands of state machines. A shard's rows do not serve, since a clone may have foreign ones.
 
 use super::StoreError;
 use crate::wal::read_note;
@@ -64,7 +64,7 @@ impl Samples {
     }
 }
 
-/// Fails if this program routes the stored data of a recovered node elsewhere.
+/// Fails if this program would not find all stored data of a recovered node.
 pub(crate) fn check_routing(
     protocol: &dyn Protocol,
     position: NodePosition,
@@ -72,6 +72,9 @@ pub(crate) fn check_routing(
     node: &dyn Node,
     samples: &Samples,
 ) -> Result<(), StoreError> {
+    if let Some((table, equation)) = crate::rescale::broken_equation(protocol, position.role, node) {
+        return Err(StoreError::BrokenEquation { table: table.into(), equation });
+    }
     let is_divided = partitions > 1 && !protocol.is_sharded;
     match is_divided.then(|| crate::rescale::misplaced(protocol, position, partitions, node)).flatten() {
         Some(table) => {
@@ -138,15 +141,11 @@ impl Source {
         for relation in logged.iter().filter(|relation| relation.role == role && protocol.is_sharded) {
             let mut machines = protocol.machines.iter();
             let machine = machines.position(|m| m.is_sharded && (m.role, m.name) == (role, relation.name));
-            let route: Route =
-                match (routing(relation), machine.and_then(|at| protocol.leaves().machine(at as u32))) {
-                    (Some(TableRouting::By(route)), _) => Box::new(route),
-                    (_, Some(machine)) => Box::new(move |row| {
-                        let key = machine.key(&anabranch_core::code::items(row, 2)?[1]);
-                        key.is_some().then(|| key.route().into())
-                    }),
-                    _ => continue,
-                };
+            let Some(machine) = machine.and_then(|at| protocol.leaves().machine(at as u32)) else { continue };
+            let route = Box::new(move |row: &Value| {
+                let key = machine.key(&anabranch_core::code::items(row, 2)?[1]);
+                key.is_some().then(|| key.route().into())
+            });
             all.push(Source::new(relation.name, relation.tag, &relation.columns, route));
         }
         all

@@ -126,7 +126,7 @@ pub struct Rescaling<'a> {
     hosts: Vec<Host<'a>>,
     rerouted: Vec<String>,
     written: Option<BTreeMap<String, u32>>,
-    keeps_foreign_rows: bool,
+    foreign_rows: super::ForeignRows,
 }
 
 impl<'a> Rescaling<'a> {
@@ -144,7 +144,7 @@ impl<'a> Rescaling<'a> {
             hosts,
             rerouted: Vec::new(),
             written: None,
-            keeps_foreign_rows: false,
+            foreign_rows: Default::default(),
         }
     }
 
@@ -158,9 +158,9 @@ impl<'a> Rescaling<'a> {
         Rescaling { written: Some(written), ..self }
     }
 
-    /// Sets whether shards may be cloned although the clones cannot remove each other's data.
-    pub fn keep_foreign_rows(self, keeps_foreign_rows: bool) -> Self {
-        Rescaling { keeps_foreign_rows, ..self }
+    /// Sets what may happen to data that is in another shard than its key.
+    pub fn foreign_rows(self, foreign_rows: super::ForeignRows) -> Self {
+        Rescaling { foreign_rows, ..self }
     }
 
     fn id(&self) -> String {
@@ -378,7 +378,7 @@ impl<'a> Rescaling<'a> {
             written: self.written.as_ref(),
             members: &members,
             nodes: &nodes,
-            keeps_foreign_rows: self.keeps_foreign_rows,
+            foreign_rows: self.foreign_rows,
             is_stopped,
         }
         .plan()?;

@@ -145,6 +145,15 @@ pub(super) fn foreign_rows<T>(problem: &str) -> Result<T> {
     ))
 }
 
+/// The refusal to guess what a row in the wrong shard is.
+pub(super) fn misplaced_rows<T>(table: &str, node: &str) -> Result<T> {
+    refused(format!(
+        "{node} has rows of `{table}` that their routing gives to another shard. Nothing was changed\n  \
+         help: if the table's routing has changed, pass `--misplaced-rows move`. If this shard was cloned with the data of \
+         other shards, these rows are outdated copies: pass `--misplaced-rows drop`"
+    ))
+}
+
 /// Converts the error of a read or write at `place`.
 pub(super) fn storage_error<E: Into<Box<dyn Error + Send + Sync>>>(
     place: impl fmt::Display,

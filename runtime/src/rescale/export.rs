@@ -1,13 +1,14 @@
 //! Export: divides an old node's rows among the new nodes, in the new program's encoding.
 
-use super::error::{RescaleError, Result, refused};
-use super::plan::{Plan, Route, Section};
+use super::error::{RescaleError, Result, misplaced_rows, refused};
+use super::plan::{Misplaced, Plan, Route, Section};
 use super::read::OldNode;
 use super::relations::InitialValues;
 use super::spool::{Block, Spool, Streams};
+use crate::data_dir::StoreError;
 use crate::deploy::Deployment;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{NodePosition, Protocol, RowRoute, TableRouting, partition_of};
+use anabranch_core::node::{Equation, NodePosition, Protocol, RowRoute, TableRouting, partition_of};
 use anabranch_core::value::Value;
 use anabranch_core::wal::{Catalog, Contents, RebuildError, Row, RowConversion};
 use anabranch_core::wire::{Reader, WireError, put_varint};
@@ -45,8 +46,10 @@ enum Failure {
 struct Lane<'a> {
     route: &'a Route,
     conversion: RowConversion,
-    /// The table's routing, and the schemas of its columns.
-    by_key: Option<(RowRoute, Vec<Schema>)>,
+    /// The table's routing, if it decides where a row goes.
+    by_key: Option<RowRoute>,
+    equations: &'static [Equation],
+    columns: Vec<Schema>,
 }
 
 /// Spools the chunks of an old node. Each has at least one block.
@@ -84,7 +87,7 @@ pub(super) fn export(
     let mut slots = |lane: &Lane<'_>| {
         let route = lane.route;
         let all = || Vec::from_iter(0..deployment.roles[usize::from(route.role)].partitions);
-        let partitions = route.partitions.clone().unwrap_or_else(all);
+        let partitions = lane.clones(plan).map_or_else(all, <[u32]>::to_vec);
         if lane.by_key.is_none() && !matches!(route.section, Section::Total(..)) {
             return vec![chunks.slot(route, partitions)];
         }
@@ -118,17 +121,35 @@ pub(super) fn export(
             };
             let start = lane.conversion.convert(whole, &mut entry).map_err(RebuildError::from)?;
             let mut receivers = &slots[..];
-            if let Some((route, columns)) = &lane.by_key {
-                let partition = match deployment.roles[usize::from(lane.route.role)].partitions {
-                    1 => 0,
-                    all => partition(*route, columns, &entry[start..], all).map_err(RebuildError::from)?,
-                };
-                // A shard that was cloned with foreign rows has only outdated versions of them.
-                let at = match &lane.route.partitions {
+            let (table, partitions) =
+                (&lane.route.relation, deployment.roles[usize::from(lane.route.role)].partitions);
+            let is_read = !lane.equations.is_empty() || lane.by_key.is_some() && partitions > 1;
+            let row = is_read
+                .then(|| decode(&lane.columns, &entry[start..]))
+                .transpose()
+                .map_err(RebuildError::from)?;
+            if let Some(row) = &row
+                && let Some(broken) = lane.equations.iter().find(|equation| !equation.holds(row))
+            {
+                let error = StoreError::BrokenEquation { table: table.clone(), equation: broken.text };
+                return Err(RescaleError::Open(node.node.clone(), Box::new(error)).into());
+            }
+            if let Some(route) = lane.by_key {
+                let by = row
+                    .as_ref()
+                    .map_or(Some(0), route)
+                    .ok_or(WireError::Invalid("row for its table's routing"));
+                let partition = partition_of(by.map_err(RebuildError::from)?, partitions);
+                let at = match lane.clones(plan) {
                     Some(clones) => clones.iter().position(|clone| *clone == partition),
                     None => Some(partition as usize),
                 };
-                let Some(at) = at else { continue };
+                let Some(at) = at else {
+                    if plan.misplaced == Some(Misplaced::Drop) {
+                        continue;
+                    }
+                    return Ok(misplaced_rows(table, &node.node)?);
+                };
                 receivers = &slots[at..=at];
                 chunks[receivers[0]].moved += usize::from(partition != own);
             }
@@ -168,29 +189,31 @@ fn lane<'a>(
         .clone()
         .into_iter()
         .find(|table| table.role == route.role && table.name == route.relation);
-    let by_key = table
-        .filter(|_| route.partitions.is_none() || protocol.is_sharded && route.role == route.holder)
-        .and_then(|table| match table.routing {
-            TableRouting::By(route) => {
-                Some((route, table.columns.into_iter().map(|(_, schema)| schema).collect()))
-            }
-            _ => None,
-        });
-    Ok(Lane { route, conversion, by_key })
+    let columns = table.iter().flat_map(|table| &table.columns).map(|(_, schema)| schema.clone()).collect();
+    let is_routed = route.partitions.is_none() || protocol.is_sharded && route.role == route.holder;
+    let by_key = table.as_ref().filter(|_| is_routed).and_then(|table| match table.routing {
+        TableRouting::By(route) => Some(route),
+        _ => None,
+    });
+    let table = table.filter(|_| route.section == Section::Table(route.relation.clone()));
+    let equations = table.as_ref().map_or(&[][..], |table| table.equations);
+    Ok(Lane { route, conversion, by_key, equations, columns })
 }
 
-/// The partition of an encoded row.
-fn partition(
-    route: RowRoute,
-    columns: &[Schema],
-    row: &[u8],
-    partitions: u32,
-) -> std::result::Result<u32, WireError> {
+impl Lane<'_> {
+    /// The only partitions that may receive its rows.
+    fn clones(&self, plan: &Plan) -> Option<&[u32]> {
+        self.route
+            .partitions
+            .as_deref()
+            .filter(|_| self.by_key.is_none() || plan.misplaced != Some(Misplaced::Move))
+    }
+}
+
+fn decode(columns: &[Schema], row: &[u8]) -> std::result::Result<Value, WireError> {
     let mut input = Reader::new(row);
-    let values =
-        columns.iter().map(|schema| schema.decode(&mut input)).collect::<std::result::Result<Vec<_>, _>>()?;
-    let by = route(&Value::tuple(values)).ok_or(WireError::Invalid("row for its table's routing"))?;
-    Ok(partition_of(by, partitions))
+    let values = columns.iter().map(|schema| schema.decode(&mut input));
+    Ok(Value::tuple(values.collect::<std::result::Result<Vec<_>, _>>()?))
 }
 
 /// The chunks of one old node.

@@ -3,7 +3,7 @@
 use super::directories::Directories;
 use super::error::{RescaleError, Result, foreign_rows, refused, storage_error};
 use super::plan::{Plan, Section};
-use super::relations::{InitialValues, empty_node};
+use super::relations::{InitialValues, empty_node, pages};
 use super::replicas::replication;
 use super::spool::{Block, Keys, Spool, Streams};
 use super::transfer::Input;
@@ -19,9 +19,6 @@ use anabranch_core::wal::{Catalog, Identity, Log, LogOptions, claim};
 use anabranch_core::wire::{Reader, WireError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The fewest rows of a view that are listed at a time.
-const PAGE: usize = 1 << 14;
 
 /// A new node.
 pub(super) struct Target<'a> {
@@ -131,9 +128,12 @@ impl Target<'_> {
         Ok(Image { state: State { blocks, pruned }, samples: sampler.text(), rows })
     }
 
-    /// Fails if two old partitions have a row with the same key. Recovery would keep only one of them.
+    /// Fails if two old partitions have values for the same key. Recovery would keep only one of them.
     fn check_keys(&self, table: &str, blocks: &[Block], rows: usize) -> Result<()> {
         let (relation, mut keys) = (self.relation(table), Keys::new(&self.spool, rows));
+        if relation.key == relation.columns.len() {
+            return Ok(());
+        }
         for block in blocks {
             let entries = self.spool.load(*block)?;
             let mut input = Reader::new(&entries);
@@ -216,19 +216,14 @@ impl Target<'_> {
             _ => true,
         };
         let (relation, mut streams) = (self.relation(&table), Streams::new(&self.spool, 1));
-        let (mut listed, mut rows) = (0, 0);
-        loop {
-            // Pages grow, so that skipping takes linear time in total.
-            let Some(page) = node.some_rows(copy.source, listed, PAGE.max(listed / 16)) else {
-                return refused(format!(
-                    "the copy of `{}` cannot be filled, because no node lists its rows",
-                    copy.source
-                ));
-            };
-            if page.is_empty() {
-                break;
-            }
-            listed += page.len();
+        let Some(pages) = pages(&*node, copy.source) else {
+            return refused(format!(
+                "the copy of `{}` cannot be filled, because no node lists its rows",
+                copy.source
+            ));
+        };
+        let mut rows = 0;
+        for page in pages {
             for row in page.iter().filter(is_own) {
                 streams.put(0, &self.encode(&relation, row)?)?;
                 rows += 1;

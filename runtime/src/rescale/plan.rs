@@ -17,6 +17,30 @@ use roles::OldRole;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// What may happen to data that is in another shard than its key. By default, the conversion is refused.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ForeignRows {
+    /// Shards are cloned even if the clones cannot remove each other's data.
+    pub are_kept: bool,
+    /// What becomes of the rows of an old shard that their routing gives to another old shard.
+    pub misplaced: Option<Misplaced>,
+}
+
+impl From<bool> for ForeignRows {
+    fn from(are_kept: bool) -> ForeignRows {
+        ForeignRows { are_kept, misplaced: None }
+    }
+}
+
+/// What becomes of a row that is in another shard than its routing selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Misplaced {
+    /// It is deleted, as an outdated copy.
+    Drop,
+    /// It moves to its shard.
+    Move,
+}
+
 /// The part of a new node's state that rows are for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Section {
@@ -60,6 +84,7 @@ pub(super) struct Plan {
     pub samples: Vec<Samples>,
     /// Whether a state machine must be able to remove the keys of other shards.
     pub(crate) must_prune: bool,
+    pub misplaced: Option<Misplaced>,
 }
 
 /// The positions of all nodes.
@@ -80,8 +105,7 @@ pub(super) struct Planner<'a> {
     pub written: Option<&'a BTreeMap<String, u32>>,
     pub members: &'a Members,
     pub nodes: &'a [OldNode],
-    /// Whether clones may keep the rows of other shards.
-    pub(crate) keeps_foreign_rows: bool,
+    pub foreign_rows: ForeignRows,
     /// The nodes have stopped, so their state is final.
     pub is_stopped: bool,
 }
@@ -97,6 +121,7 @@ impl Planner<'_> {
             membership: directory.to_string(),
             samples: self.nodes.iter().map(|node| node.samples.clone()).collect(),
             must_prune: self.must_prune(&roles),
+            misplaced: self.foreign_rows.misplaced,
             ..Plan::default()
         };
         let mut used = BTreeSet::new();
@@ -167,7 +192,7 @@ impl Planner<'_> {
     /// Whether shards are cloned, and must then keep only their own data.
     fn must_prune(&self, roles: &[OldRole<'_>]) -> bool {
         let now = shards(self.protocol, &self.deployment.layout());
-        !self.keeps_foreign_rows && roles.iter().any(|old| old.shards() < now)
+        !self.foreign_rows.are_kept && roles.iter().any(|old| old.shards() < now)
     }
 
     /// Whether the nodes of an old role keep their own rows.
@@ -261,8 +286,8 @@ impl Planner<'_> {
         if is_unrouted && self.must_prune(roles) && old.nodes.iter().any(|node| node.rows(name) > 0) {
             return foreign_rows(&format!(
                 "`{name}` does not say which shard its data belongs to\n  \
-                 help: generate the sharded protocol again. If that leaves a table without a routing, declare it \
-                 `routed by` its column with the key, or `routed to all` if it holds no key's data"
+                 help: generate the sharded protocol again. If that leaves a table `routed to partition`, add a column \
+                 with the key to it, or declare it `routed to all` if it holds no key's data"
             ));
         }
         add(old, name, role, section)

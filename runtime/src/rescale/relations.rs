@@ -33,6 +33,37 @@ pub(crate) fn misplaced(
     data_tables(protocol, position.role).iter().find(has_strays).map(|table| table.name)
 }
 
+/// A table in which `node` has a row that breaks an equation, with that equation. All rows are tested.
+pub(crate) fn broken_equation(
+    protocol: &dyn Protocol,
+    role: u16,
+    node: &dyn Node,
+) -> Option<(&'static str, &'static str)> {
+    for table in data_tables(protocol, role).iter().filter(|table| !table.equations.is_empty()) {
+        for page in pages(node, table.name).into_iter().flatten() {
+            if let Some(equation) =
+                table.equations.iter().find(|equation| !page.iter().all(|row| equation.holds(row)))
+            {
+                return Some((table.name, equation.text));
+            }
+        }
+    }
+    None
+}
+
+/// The rows of a table or view, some at a time. `None` if the node does not list them.
+pub(super) fn pages<'a>(node: &'a dyn Node, name: &'a str) -> Option<impl Iterator<Item = Vec<Value>> + 'a> {
+    const LEAST: usize = 1 << 14;
+    let mut listed = 0;
+    node.some_rows(name, 0, 1)?;
+    Some(std::iter::from_fn(move || {
+        // Pages grow, so that skipping takes linear time in total.
+        let page = node.some_rows(name, listed, LEAST.max(listed / 16)).filter(|page| !page.is_empty())?;
+        listed += page.len();
+        Some(page)
+    }))
+}
+
 /// A node with empty state.
 pub(super) fn empty_node(
     protocol: &dyn Protocol,

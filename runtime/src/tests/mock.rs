@@ -150,6 +150,7 @@ impl<B: Behaviour> Mock<B> {
             durable: false,
             ghost: false,
             routing: TableRouting::Undeclared,
+            equations: &[],
             columns: vec![("n", U64)],
         };
         Descriptor {

@@ -32,6 +32,10 @@ pub(super) fn rescale(site: &Site<'_>, target: Target, task: &Task<'_>) -> Resul
     };
     let word = |path: &Path| shell_word(&std::path::absolute(path).unwrap_or(path.into()).to_string_lossy());
     let id = format!("{:016x}", StableHasher::of_text(0, &update::stamp(site)));
+    let misplaced = task.args.misplaced_rows.iter().map(|action| format!("--misplaced-rows {action} "));
+    let flags = String::from_iter(
+        misplaced.chain(task.args.keep_foreign_rows.then(|| "--keep-foreign-rows ".into())),
+    );
     let values = [
         ("functions", &*functions),
         ("steps", &steps),
@@ -39,7 +43,7 @@ pub(super) fn rescale(site: &Site<'_>, target: Target, task: &Task<'_>) -> Resul
         ("old", &word(task.change.old.path())),
         ("new", &word(task.change.new.path())),
         ("target", name),
-        ("flags", if task.args.keep_foreign_rows { "--keep-foreign-rows " } else { "" }),
+        ("flags", &flags),
         ("id", &id),
     ];
     site.put("rescale.sh", &site.fill(include_str!("rescale.sh.in"), &values))?;

@@ -42,6 +42,9 @@ pub struct Rescale {
     /// Add shards even if each clone must keep the data of the other shards, including data that is deleted later
     #[arg(long)]
     pub keep_foreign_rows: bool,
+    /// What to do with rows that are in another shard than their routing selects; by default, refuse
+    #[arg(long, value_name = "ACTION", value_parser = ["drop", "move"])]
+    pub misplaced_rows: Option<String>,
     /// Only check that the data can be converted; the nodes keep running
     #[arg(long, conflicts_with_all = ["undo", "partitions"])]
     pub check: bool,
@@ -51,4 +54,16 @@ pub struct Rescale {
     /// Carry out the steps on standard input
     #[arg(long, hide = true, conflicts_with_all = ["to", "partitions"])]
     pub agent: bool,
+}
+
+impl Rescale {
+    /// What may happen to data that is in another shard than its key.
+    pub(crate) fn foreign_rows(&self) -> anabranch::rescale::ForeignRows {
+        use anabranch::rescale::{ForeignRows, Misplaced};
+        let misplaced = self
+            .misplaced_rows
+            .as_deref()
+            .map(|action| if action == "drop" { Misplaced::Drop } else { Misplaced::Move });
+        ForeignRows { are_kept: self.keep_foreign_rows, misplaced }
+    }
 }

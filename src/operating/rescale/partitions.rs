@@ -24,7 +24,7 @@ pub(super) fn run(args: &Rescale, protocols: &Protocols) -> Result {
     let ((protocol, deployment), path) = (resolve(&file, protocols)?, file.path());
     // The file must have the new numbers before nodes restart, so check that it can be edited before any row moves.
     let edited = edited(file.clone(), protocol, &deployment, &roles)?;
-    let done = rescale_roles(protocol, &deployment, &roles, args.keep_foreign_rows).map_err(failed)?;
+    let done = rescale_roles(protocol, &deployment, &roles, args.foreign_rows()).map_err(failed)?;
     if let Some(edited) = edited {
         let written = edited.write().with_context(|| format!("{} cannot be written", path.display()));
         written.map_err(|error| with_help(error, "set `partitions` of these roles yourself"))?;
