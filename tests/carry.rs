@@ -5,11 +5,15 @@
 #[path = "cases/ledger_scaled.rs"]
 #[rustfmt::skip] // `tests/rewritten.rs` compares it with the output of the command.
 mod scaled;
+#[path = "cases/ledger_next_scaled.rs"]
+#[rustfmt::skip]
+mod with_new_column;
 
 use anabranch::core::data::Data;
 use anabranch::core::node::{Layout, NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
+use anabranch::embed::LocalCluster;
 use anabranch::launch::{Cluster, LaunchOptions, child};
 use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::{Ask, Check, Faults, RunEnd, Shape, Tester, Workload};
@@ -27,7 +31,11 @@ fn main() {
     if std::env::args().nth(1).is_some_and(|arg| arg == "node") {
         std::process::exit(child(|_| Some(Arc::new(protocol()) as Arc<dyn Protocol>)));
     }
-    let tests: [(&str, fn()); 2] = [("in_the_simulator", in_the_simulator), ("under_kills", under_kills)];
+    let tests: [(&str, fn()); 3] = [
+        ("in_the_simulator", in_the_simulator),
+        ("under_kills", under_kills),
+        ("a_table_gains_a_column", a_table_gains_a_column),
+    ];
     let trial = |(name, test): (&str, fn())| {
         Trial::test(name, move || {
             test();
@@ -62,6 +70,31 @@ impl Check for Audit {
             Some(all) if all.len() == ACCOUNTS && all.iter().sum::<i128>() == MONEY.into() => Ok(()),
             other => Err(format!("the balances are {other:?}")),
         }
+    }
+}
+
+fn a_table_gains_a_column() {
+    let dir = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let versions: [&'static dyn Protocol; 2] = [protocol(), with_new_column::ledger_scaled::protocol()];
+    for (round, version) in (1..).zip(versions) {
+        let deployment =
+            Deployment::local(version, &[1]).with_partitions("bank", PARTITIONS).durable_in(dir.path());
+        let cluster = LocalCluster::start(Arc::new(version), deployment).unwrap();
+        runtime.block_on(async {
+            let client = anabranch::client::Client::connect(version, cluster.deployment()).await.unwrap();
+            for other in 1..ACCOUNTS {
+                client
+                    .call("transfer", &[account(other).to_value(), account(0).to_value(), Value::Int(1)])
+                    .await
+                    .unwrap();
+            }
+            let balance = client.call("balance", &[account(0).to_value()]).await.unwrap();
+            assert_eq!(balance.columns(), [Value::Int(100 + round * (ACCOUNTS as i128 - 1))]);
+        });
+        // The last rows return after their response.
+        std::thread::sleep(Duration::from_secs(2));
+        cluster.stop();
     }
 }
 

@@ -14,13 +14,17 @@
 //! chooses a request's arguments, but the `Req` determines them: in `turn(k, req) <= put(req, k, _)`, `k` is a function
 //! of `req`.
 //!
+//! The induction says nothing about rows that an earlier version has stored. So an equation of a durable table is written
+//! into the result, where nodes test it, and a `logged` message has none.
+//!
 //! Tables that are overwritten or deleted from give no dependency: data stored under one value of `owner(k)` would not
 //! be found under the next.
 
 use crate::analysis::walk;
 use crate::keys::{Closure, Mode, Read, Term, Using, in_words, needs_request};
 use crate::routing::over_columns;
-use anabranch_lang::ir::{Expr, Head, Protocol, RelId, RelationKind, Rule};
+use anabranch_lang::ir::{Column, Expr, Head, Protocol, RelId, Relation, RelationKind, Rule, Tokens};
+use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a column equals in every row of its relation.
@@ -45,6 +49,18 @@ impl Equation {
     /// Whether the equation gives an argument of a `Req`. A column has at most one such equation.
     fn is_argument(&self) -> bool {
         matches!(&self.equal, Equal::To(expr) if needs_request(expr))
+    }
+
+    /// Whether the equation can be trusted for stored rows, which earlier rules may have written. It must be possible to
+    /// state it after `where`, so that nodes test it, and it must not use a column that old rows have only as a default.
+    fn can_be_tested(&self, relation: &Relation) -> bool {
+        let is_written = |e: &Expr| {
+            let is_used = |(at, column): (usize, &Column)| at == self.column || e.vars.contains(&column.name);
+            relation.columns.iter().enumerate().all(|column| !is_used(column) || column.1.first.is_none())
+        };
+        let is_stored = relation.durable && relation.is_table();
+        !relation.delivery.logged
+            && (!is_stored || matches!(&self.equal, Equal::To(e) if !needs_request(e) && is_written(e)))
     }
 
     /// Whether the equation determines a `_` column from a `Req` column that is not `_`.
@@ -88,7 +104,7 @@ impl Dependencies {
             next = RelId(rel.0 + 1);
             let writers = &all[rel.index()];
             for equation in candidates(p, rel, writers, &known) {
-                if known.has(rel, &equation) {
+                if known.has(rel, &equation) || !equation.can_be_tested(p.relation(rel)) {
                     continue;
                 }
                 // Induction hypothesis: the equation holds for the rows that a rule reads, which were derived earlier.
@@ -120,6 +136,33 @@ impl Dependencies {
             }
         };
         self.0.get(&rel).into_iter().flatten().map(one).collect()
+    }
+
+    /// The equations of durable tables, as they are written after `where`.
+    pub(crate) fn of_stored_rows(&self, p: &Protocol) -> Vec<(RelId, Expr)> {
+        let stored =
+            self.0.iter().filter(|(rel, _)| p.relation(**rel).durable && p.relation(**rel).is_table());
+        let written = |rel: &RelId, equation: &Equation| {
+            let Equal::To(value) = &equation.equal else { return None };
+            let (table, value) = (p.relation(*rel), value.tokens.expr()?);
+            let column = Tokens::name(&table.columns[equation.column].name).stream().clone();
+            let is_tight = |op| {
+                matches!(
+                    op,
+                    syn::BinOp::Add(_)
+                        | syn::BinOp::Sub(_)
+                        | syn::BinOp::Mul(_)
+                        | syn::BinOp::Div(_)
+                        | syn::BinOp::Rem(_)
+                )
+            };
+            let text = match value {
+                syn::Expr::Binary(binary) if !is_tight(binary.op) => quote!(#column == (#value)),
+                _ => quote!(#column == #value),
+            };
+            Some((*rel, over_columns(table, &text.to_string())?))
+        };
+        stored.flat_map(|(rel, all)| all.iter().filter_map(move |equation| written(rel, equation))).collect()
     }
 
     /// Adds the equations of a row that is read to the closure.

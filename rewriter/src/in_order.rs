@@ -12,7 +12,7 @@
 //! | `entries` | one relation crosses, as state; its rows only accumulate |
 //! | `cursor` | one view of the part reads it, joined with a `var` of the part, and has the shared columns in its head |
 //! | `one-entry` | these columns are a key of the crossing relation for the whole incarnation |
-//! | `steps` | the part has no inputs, and every effect is triggered by `new` of that view within the same tick |
+//! | `steps` | the part has no inputs and no alarm, and every effect is triggered by `new` of that view within the same tick |
 //! | `volatile` | neither the crossing relation nor the part's state survives a crash |
 //!
 //! **Mechanism.** Each row crosses once, in any order, into a table of the part.
@@ -54,6 +54,11 @@ fn check_precondition(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Established, V
     let gate = gate(s, entries, reader)?;
     let rules: Vec<RuleId> = s.rules_on(Side::Moves).collect();
     rules.iter().try_for_each(|id| step(s, &gate, *id))?;
+    if let Some(alarm) = crate::analysis::units::alarm(s) {
+        return Err(Violation::new("steps", alarm, "the part might raise this while it waits for an entry")
+            .here("the original takes several steps in one macro-step")
+            .help("keep alarms, and the state that they read, in the part that stays"));
+    }
     volatile(s, entries)?;
     let (entries, view) = (s.name(entries), s.name(gate.view));
     let mut established = Established { pure: rules.clone(), ..Established::default() };

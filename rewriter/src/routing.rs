@@ -49,6 +49,7 @@ pub fn text(routing: &Routing) -> String {
         Routing::By(e) => format!("by {}", crate::keys::in_words(e)),
         Routing::To(e) => format!("to {}", plain(e)),
         Routing::All => "to all".into(),
+        Routing::Own => "to partition".into(),
     }
 }
 

@@ -87,16 +87,21 @@ fn sharded(p: &Protocol, step: &Shard) -> Result<Rewritten, Violation> {
 
     let mut out = p.clone();
     out.declare_sharded();
-    for (table, routing) in rows::routings(p, keys) {
-        out.relations[table.index()].routing = Some(routing);
-    }
-    for (request, column) in columns {
+    for &(request, column) in &columns {
         out.relations[request.index()].routing =
             Some(Routing::By(key.expression(&p.relation(request).columns[column])));
     }
     per_shard.iter().for_each(|(request, _)| add_shard_argument(&mut out, *request));
-    let protocol =
-        anabranch_lang::driver::reread(&out).map_err(|errors| crate::split::no_protocol(p, &errors))?;
+    let mut routed = |by_name| {
+        for (table, routing) in rows::routings(p, keys, by_name) {
+            out.relations[table.index()].routing = Some(routing);
+        }
+        anabranch_lang::driver::reread(&out).map_err(|errors| crate::split::no_protocol(p, &errors))
+    };
+    let mut protocol = routed(true)?;
+    if !anabranch_lang::placement::check(&protocol).is_empty() {
+        protocol = routed(false)?;
+    }
 
     let evidence =
         |name, because| Evidence { item: Item { rewrite: NAME, name }, because, rules: Vec::new() };

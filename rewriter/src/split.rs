@@ -550,6 +550,7 @@ pub(crate) fn plain(
         durable: false,
         ghost: false,
         routing: None,
+        equations: Vec::new(),
         delivery: Delivery::default(),
         replicated: false,
         call: None,

@@ -27,7 +27,7 @@
 //!    that writes a table without an event, and has no view whose key may be violated.
 //! 3. The part defers nothing.
 //!
-//! In cases 2 and 3 the part must have no timer, which could fire between the units of one macro-step.
+//! In cases 2 and 3 the part must have no timer and no alarm, which could fire or show between the units of one macro-step.
 
 use crate::analysis::accumulate::keeps_key;
 use crate::analysis::walk::Form;
@@ -93,6 +93,12 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Violation>
             .help(
                 "also move the rules that derive it, so that all facts cross the split in the first tick",
             ));
+    }
+    if let Some((late, alarm)) = late.zip(units::alarm(s)) {
+        let message = "the part might raise this between two ticks of one macro-step";
+        return Err(Violation::new("sub-ticks", alarm, message)
+            .label(late.place, later(late.rel))
+            .help("keep alarms, and the state that they read, in the part that stays"));
     }
     let defers = |id: &&RuleId| matches!(s.rule(**id).head, Head::Next { .. } | Head::Delete { .. });
     let Some(deferring) = moved.iter().find(defers) else {

@@ -22,6 +22,7 @@ mod search;
 mod shard;
 mod split_message;
 mod state_machine;
+mod stored;
 mod totals;
 mod two_pc;
 

@@ -76,7 +76,7 @@ anabranch::protocol! {
         event returned(key: String);
         away(k, _) <- returned(k);
 
-        var round(number: u64) = 0;
+        var round(number: u64) routed to partition = 0;
         round(n + 1) <+ returned(_), round(n);
 
         event bid(key: String, since: u64, kind: u64);
@@ -139,9 +139,13 @@ anabranch::protocol! {
         }
 
         on transfer_carry_runs(l, (req, from, to, amount), r) {
+            #[allow(placement)]
             transfer_now(req, from, to, amount) <=;
+            #[allow(placement)]
             transfer_arrived(r) <=;
+            #[allow(placement)]
             transfer_carry_guests(l, true) <=;
+            #[allow(placement)]
             transfer_carry_done(l) <+;
         }
 
@@ -157,9 +161,13 @@ anabranch::protocol! {
 
         transfer_funds(account, (account, amount)) <= transfer_sending(account), funds(account, amount);
         funds(account, _) <- transfer_sending(account);
+
+        #[allow(placement)]
         funds_arrived(account, amount) <= transfer_arrived((Some((account, amount)), _));
         transfer_used(account, account) <= transfer_sending(account), used(account);
         used(account) <- transfer_sending(account);
+
+        #[allow(placement)]
         used_arrived(account) <= transfer_arrived((_, Some(account)));
         transfer_now(req, from, to, amount) <= transfer_same(req, from, to, amount), !old away(from, _);
 
@@ -216,9 +224,13 @@ anabranch::protocol! {
         }
 
         on swap_carry_runs(l, (req, a, b), r) {
+            #[allow(placement)]
             swap_now(req, a, b) <=;
+            #[allow(placement)]
             swap_arrived(r) <=;
+            #[allow(placement)]
             swap_carry_guests(l, true) <=;
+            #[allow(placement)]
             swap_carry_done(l) <+;
         }
 
@@ -234,9 +246,13 @@ anabranch::protocol! {
 
         swap_funds(account, (account, amount)) <= swap_sending(account), funds(account, amount);
         funds(account, _) <- swap_sending(account);
+
+        #[allow(placement)]
         funds_arrived(account, amount) <= swap_arrived((Some((account, amount)), _));
         swap_used(account, account) <= swap_sending(account), used(account);
         used(account) <- swap_sending(account);
+
+        #[allow(placement)]
         used_arrived(account) <= swap_arrived((_, Some(account)));
         swap_now(req, a, b) <= swap_same(req, a, b), !old away(a, _);
 

@@ -126,3 +126,11 @@ pub(crate) fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, li
     }
     true
 }
+
+/// A moved rule that raises an alarm or a warning. Operators see these between any two macro-steps of the part.
+pub(crate) fn alarm(s: &Sides<'_>) -> Option<anabranch_lang::ir::Place> {
+    let mut rules = s.rules_on(super::Side::Moves).map(|id| s.rule(id));
+    rules
+        .find(|rule| rule.head.relation().is_some_and(|head| s.relation(head).is_alarm()))
+        .map(|rule| rule.place)
+}

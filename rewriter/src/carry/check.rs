@@ -4,6 +4,7 @@ use super::flow::{Access, Flow, Source};
 use crate::analysis::{Violation, walk};
 use crate::obligations::has_req;
 use crate::routing::routable;
+use anabranch_lang::ir::summary::Generated;
 use anabranch_lang::ir::{Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Tokens, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,6 +70,7 @@ impl Carried {
             };
             let dependent = flow.dependent(*input);
             dependent.iter().try_for_each(|id| stays_local(p, *id))?;
+            has_one_clock(p, role, *input)?;
             let mut tables = BTreeSet::new();
             for access in accesses.iter().filter(|access| dependent.contains(&access.rule)) {
                 let is_single_key = |source: &Source| matches!(source, Source::Input(other, _) if !several.contains_key(other));
@@ -122,14 +124,32 @@ impl Carried {
         let is_durable = durability(p, role, &tables)?;
         for exposed in anabranch_lang::effects::exposed(p, role) {
             // The rows of the other key would stay away.
-            if let Some(visit) =
-                visits.iter().find(|visit| flow.dependent(visit.input).contains(&exposed.rule))
-            {
+            let reads_carried = || {
+                walk::mentions(&p.rules[exposed.rule.index()]).iter().any(|read| state.contains(&read.rel))
+            };
+            let causes = |visit: &&Visit| {
+                flow.dependent(visit.input).contains(&exposed.rule) || exposed.is_lasting && reads_carried()
+            };
+            if let Some(visit) = visits.iter().find(causes) {
                 return Err(crate::obligations::separated(&exposed, &p.relation(visit.input).name));
             }
         }
         Ok(Carried { visits, waiting, tables, state, rules, key_type, is_durable })
     }
+}
+
+/// An input with two keys runs at the greater one, so the lesser key would get times from two clocks.
+fn has_one_clock(p: &Protocol, role: RoleId, input: RelId) -> Result<(), Violation> {
+    let own = Vec::from_iter(p.rules_of(role).map(|(id, _)| id));
+    let rules = walk::triggered_by(p, &own, [input].into()).into_iter().map(|id| &p.rules[id.index()]);
+    let Some(place) = rules.filter_map(|rule| Generated::by(walk::exprs(rule)).clock).next() else {
+        return Ok(());
+    };
+    let message =
+        format!("`{}` would read the clock of another partition for one of its keys", p.relation(input).name);
+    Err(Violation::new("one-clock", place, message)
+        .here("the times of that key could run backwards, which `clocks` does not permit")
+        .help("let the client send the time, or read it only for inputs with one key"))
 }
 
 fn unknown_key(p: &Protocol, access: &Access) -> Violation {

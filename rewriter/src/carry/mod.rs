@@ -14,6 +14,7 @@
 //! | `unwatched` | no `new` and no timer reads a carried table, or a view over one |
 //! | `view` | a view over carried tables has their key, is no alarm, and all its tables travel together |
 //! | `carried-effect` | such an input leads to no call and no `ordered` message |
+//! | `one-clock` | such an input leads to no rule that reads the clock |
 //! | `waits` | no input that uses carried tables is `ordered` or `logged`, or has a `gone` |
 //! | `durable` | all carried tables are durable, or none |
 //!

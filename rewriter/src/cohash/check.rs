@@ -340,7 +340,7 @@ fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
                 }
             }
             Some(Routing::All) => only_forgotten(uses, rel)?,
-            Some(Routing::To(_)) | None => {}
+            Some(Routing::To(_) | Routing::Own) | None => {}
         }
         if let (Some(Routing::By(e)), true) = (routings.0.get(&rel), is_input(relation)) {
             total(uses, rel, e)?;
@@ -617,7 +617,7 @@ fn at(
             let number = scope.closure.over(e, &named);
             scope.closure.partition(number)
         }
-        Routing::All => return None,
+        Routing::All | Routing::Own => return None,
     };
     Some(Meeting { at, key, text, place })
 }

@@ -133,6 +133,17 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Choices) -> Proposal 
     }
     let p = uses.p;
     let mut routings = spread.routings.clone();
+    // Any column will do for a stored table that no rule names.
+    for rel in uses
+        .needs
+        .keys()
+        .filter(|rel| p.relation(**rel).is_table() && !routable(p.relation(**rel)).is_empty())
+    {
+        if uses.scopes.iter().all(|s| s.writes != Some(*rel) && s.closure.reads.iter().all(|r| r.rel != *rel))
+        {
+            routings.0.entry(*rel).or_insert_with(|| first_column(p, *rel));
+        }
+    }
     for rel in uses.own().filter(|r| is_input(p.relation(*r))) {
         if routings.0.contains_key(&rel) {
             continue;

@@ -4,8 +4,8 @@
 //! **Precondition**, in addition to the obligations of every cut (`crate::obligations`), by the names that refusals
 //! use:
 //! - `agree`: in every binding, the atoms of a rule have the same routing value, including negated atoms and look-ups.
-//!   Relations that are the same in every partition are exempt: instances of roles, replicated tables, and relations
-//!   derived only from these. So are the events of `forget` rules, which may see them late or never, unless the rule
+//!   Relations that are the same in every partition are exempt: instances of roles, replicated tables, and volatile
+//!   relations derived only from these. So are the events of `forget` rules, which may see them late or never, unless the rule
 //!   otherwise reads only absences.
 //! - `timer`: a timer has the key as a column, and is routed like its `while`.
 //! - `head`: a local head is routed like its body. That includes deletions, whose key must not be `_`.
@@ -13,7 +13,7 @@
 //! - `group`: the groups of aggregates, `choose` and `index` determine the key. So do the columns that an edge names:
 //!   `new kv(_)` fires once for all rows.
 //! - `needs`: a relation has a routing if it is joined, negated, aggregated, read under `new` or keyed, if it has a
-//!   lattice column, or if rules delete from it and invariants read it. Unread tables, and events that rules read
+//!   lattice column, is durable, or if rules delete from it. Other unread tables, and events that rules read
 //!   alone, need none: senders then route by the first column.
 //! - `value`: a routing uses only key columns. If no node has to compute it, it may also use the arguments of a `Req`
 //!   among them.
@@ -53,7 +53,7 @@ pub use nearest_key::near;
 
 use crate::analysis::walk;
 use crate::obligations::DividedRole;
-use crate::routing::{Key, Routings, is_input, is_written, over_columns, routable};
+use crate::routing::{Key, Routings, is_input, is_written, routable};
 use crate::verdict::{Justification, Outcome, Refusal, Rewritten};
 use anabranch_lang::ir::{Expr, Head, Hole, Protocol, RelId, Relation, RoleId, Routing};
 use infer::{Proposal, Start};
@@ -156,26 +156,13 @@ pub(crate) fn route(
     divided_role: &DividedRole<'_>,
     start: &Start,
 ) -> Result<(Routings, Justification), Box<Refusal>> {
-    let (p, mut found) = (uses.p, None);
+    let mut found = None;
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
         found = Some(check::check(uses, divided_role, routings)?);
         Ok(())
     };
     let (Proposal { mut routings, typed }, verdict) = infer::search(uses, start, judge);
     verdict.map_err(|e: Box<Refusal>| e)?;
-    // A durable table that no rule reads needs a routing only so that its rows can move when the role is rescaled.
-    let lasting: Vec<RelId> =
-        uses.own().filter(|rel| p.relation(*rel).is_table() && p.relation(*rel).durable).collect();
-    for rel in lasting {
-        let relation = p.relation(rel);
-        for column in routable(relation) {
-            let mut more = routings.clone();
-            let Some(by) = over_columns(relation, &relation.columns[column].name) else { continue };
-            if more.0.insert(rel, Routing::By(by)).is_none() && check::meet(uses, &more).is_ok() {
-                routings = more;
-            }
-        }
-    }
     routings.0.extend(typed.0);
     Ok((routings, found.expect("the verdict was favourable")))
 }

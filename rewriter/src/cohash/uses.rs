@@ -53,8 +53,8 @@ pub(crate) struct Uses<'p> {
     /// Prefixes of rules, timers and `new (..)` that end in a call that may panic. Each prefix must be co-located by
     /// itself.
     pub(crate) guards: Vec<Scope<'p>>,
-    /// Relations that are the same in every partition: instances, replicated tables, relations derived only from these,
-    /// and tables that nothing writes.
+    /// Relations that are the same in every partition: instances, replicated tables, and volatile state that is derived
+    /// only from these.
     pub same: BTreeSet<RelId>,
     /// Relations that must have a routing, with the first reason.
     pub(crate) needs: BTreeMap<RelId, Need>,
@@ -152,11 +152,12 @@ impl<'p> Uses<'p> {
         }
         // Partitions that read `start` start together.
         self.same.insert(self.p.role(self.role).start);
-        // State that is derived only from such relations, and never deleted, is the same everywhere.
+        // State that is derived only from such relations, and never deleted, is the same everywhere. A durable table may
+        // also have any rows that an earlier version has stored.
         loop {
             let found = self.own().find(|rel| {
                 let relation = self.p.relation(*rel);
-                let state = relation.is_table() || relation.kind == RelationKind::View;
+                let state = relation.is_table() && !relation.durable || relation.kind == RelationKind::View;
                 let fixed = |s: &&Scope<'_>| {
                     let now = matches!(s.rule, Some((_, Rule { head: Head::Now { .. }, .. })));
                     let alike = |r: &Read| self.same.contains(&r.rel) && !r.drives(self.p);
@@ -210,14 +211,13 @@ impl<'p> Uses<'p> {
                 need(rel, "has a lattice column", relation.place);
             } else if relation.key.is_some() && used && !is_input(relation) {
                 need(rel, "is keyed", relation.place);
+            } else if relation.is_table() && relation.durable && !relation.ghost {
+                need(rel, "is stored, and `rescale` must know where", relation.place);
             }
         }
-        // A deletion may be the only reason to route a table, if only an alarm or a property reads it.
+        // A deletion must reach the partition that has the row, even if only an operator would see that row.
         for scope in self.scopes.iter().filter(|s| s.deletes() && !s.forgets()) {
-            let read = |rel: &RelId| {
-                self.scopes.iter().any(|s| !s.deletes() && s.closure.reads.iter().any(|r| r.rel == *rel))
-            };
-            if let Some(rel) = scope.writes.filter(|rel| read(rel) && !self.same.contains(rel)) {
+            if let Some(rel) = scope.writes.filter(|rel| !self.same.contains(rel)) {
                 need(rel, "is deleted from here", scope.place);
             }
         }

@@ -44,7 +44,7 @@ mod effects;
 mod start;
 
 pub(crate) use answers::{commute, has_req};
-pub(crate) use arithmetic::{keeps_inputs_whole, separated};
+pub(crate) use arithmetic::{keeps_inputs_whole, separated, stops_only_as_before};
 pub(crate) use effects::{Effects, all_or_nothing};
 
 use crate::analysis::rust::has_bare_number;
@@ -103,6 +103,8 @@ pub(crate) struct DividedRole<'p> {
     pub(crate) unread: BTreeSet<RelId>,
     /// Whether partitions wait for a sequencer, at their start and during steps.
     pub(crate) sequenced: bool,
+    /// The rules whose aggregates the sequencer combines. Their sums are assumed not to overflow.
+    pub combined: BTreeSet<RuleId>,
     /// The plan's assumptions.
     pub assume: Assume,
 }
@@ -192,6 +194,7 @@ impl<'p> DividedRole<'p> {
             taken: s.relations.iter().map(|(rel, side)| (*rel, node(*side))).collect(),
             unread: s.unread.clone(),
             sequenced: false,
+            combined: BTreeSet::new(),
             assume: Assume::default(),
         }
     }
@@ -212,6 +215,7 @@ impl<'p> DividedRole<'p> {
             taken: BTreeMap::new(),
             unread: BTreeSet::new(),
             sequenced: false,
+            combined: BTreeSet::new(),
             assume: Assume::default(),
         }
     }

@@ -22,8 +22,8 @@ use crate::routing::is_input;
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::fresh;
 use anabranch_lang::ir::{
-    Aggregate, AggregateFn, Atom, Column, Combination, Delivery, Expr, Head, Hole, Literal, Pattern, Place,
-    Protocol, RelId, Relation, RelationKind, Role, RoleId, Rule, Schedule, Tokens, Var, Version,
+    Aggregate, AggregateFn, Atom, Column, Combination, Delivery, Expr, Head, Hole, Literal, OnError, Pattern,
+    Place, Protocol, RelId, Relation, RelationKind, Role, RoleId, Rule, Schedule, Tokens, Var, Version,
 };
 use anabranch_lang::use_module;
 use quote::quote;
@@ -198,6 +198,7 @@ impl<'d> Builder<'d> {
             durable: false,
             ghost: false,
             routing: None,
+            equations: Vec::new(),
             delivery: Delivery::default(),
             replicated: false,
             call: None,
@@ -492,8 +493,9 @@ impl<'d> Builder<'d> {
                 // A rule that read more than its prefix would no longer do all or nothing with the others.
                 let prefix = rule.on.map_or(0, |(_, n)| n);
                 let within = if at < prefix { 0..prefix } else { prefix..rule.body.len() };
-                let panics = |i: &usize| walk::body_exprs(&rule.body[*i..=*i]).into_iter().any(may_panic);
-                let place = within.clone().find(panics).unwrap_or(within.end);
+                let stops = |e: &Expr| may_panic(e) || e.on_error == Some(OnError::Stop);
+                let is_guarded = |i: &usize| walk::body_exprs(&rule.body[*i..=*i]).into_iter().any(stops);
+                let place = within.clone().find(is_guarded).unwrap_or(within.end);
                 rule.body.splice(place..place, stepping.clone());
                 rule.on.iter_mut().filter(|_| at < prefix).for_each(|(_, n)| *n += stepping.len());
             }
@@ -719,9 +721,12 @@ fn lookups(e: &mut Expr, totals: &BTreeMap<RelId, RelId>, number: &str) {
     }
 }
 
-/// Whether a table is written by `<+`.
+/// Whether a table is written by `<+`. So is the copy of a plain variable, even if only an earlier version has set it.
 pub(super) fn is_switched(p: &Protocol, table: RelId) -> bool {
-    walk::writers(p, table).iter().any(|id| matches!(p.rules[id.index()].head, Head::Next { .. }))
+    let relation = p.relation(table);
+    matches!(relation.kind, RelationKind::Var(_))
+        && relation.columns.iter().all(|column| column.lattice.is_none())
+        || walk::writers(p, table).iter().any(|id| matches!(p.rules[id.index()].head, Head::Next { .. }))
 }
 
 /// Whether an edge of a copy is read.

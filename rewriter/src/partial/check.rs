@@ -54,6 +54,12 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
         .collect();
     let divided_role = DividedRole {
         sequenced: true,
+        combined: d
+            .placements
+            .iter()
+            .filter(|(_, kind)| **kind == Placement::PartialResult)
+            .map(|(id, _)| *id)
+            .collect(),
         taken,
         ..DividedRole::running(p, role, |id| run(d.placements[&id], in_step(id)))
     };

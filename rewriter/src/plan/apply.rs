@@ -151,7 +151,7 @@ fn hoists(original: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     original.roles.iter().filter_map(of_role).collect()
 }
 
-/// Applies one rewrite. Each arithmetic error then does what it did before. A panic is refused as a bug.
+/// Applies one rewrite, and checks the placement of its result. Each arithmetic error then does what it did before. A panic is refused as a bug.
 pub fn apply_rewrite(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     Trials::on(p).apply(rewrite)
 }
@@ -171,8 +171,11 @@ impl<'p> Trials<'p> {
     /// See [`apply_rewrite`].
     pub fn apply(&self, rewrite: &Rewrite) -> Outcome {
         let apply = || {
-            let done = rewritten(self.pinned.get_or_init(|| effects::pinned(self.p)), rewrite)?;
-            Ok(Rewritten { protocol: effects::unpinned(&done.protocol), ..done })
+            let pinned = self.pinned.get_or_init(|| effects::pinned(self.p));
+            let done = rewritten(pinned, rewrite)?;
+            let protocol = crate::obligations::stops_only_as_before(pinned, &done.protocol)
+                .and_then(|()| super::placement::placed(self.p, effects::unpinned(&done.protocol)));
+            Ok(Rewritten { protocol: protocol.map_err(|why| why.refuse(rewrite.name()))?, ..done })
         };
         caught(apply)
             .unwrap_or_else(|panic| Err(crate::split::bug(self.p, &panic.to_string()).refuse(rewrite.name())))

@@ -17,6 +17,7 @@ mod hosts;
 mod local;
 mod moves;
 mod origin;
+mod placement;
 pub mod profile;
 pub mod search;
 pub(crate) mod tables;

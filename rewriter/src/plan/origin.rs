@@ -14,11 +14,14 @@ const TAG: &str = " rule ";
 /// A copy of a protocol whose rules keep their numbers through rewrites.
 pub(super) fn tagged(original: &Protocol) -> Protocol {
     let mut copy = original.clone();
-    let tag = |number: usize| vec![format!("{TAG}{number}")];
-    copy.rules.iter_mut().enumerate().for_each(|(number, rule)| rule.docs = tag(number));
+    let retag = |docs: &mut Vec<String>, number: Option<usize>| {
+        docs.retain(|line| line == anabranch_lang::ir::EXEMPT);
+        docs.splice(0..0, number.map(|number| format!("{TAG}{number}")));
+    };
+    copy.rules.iter_mut().enumerate().for_each(|(number, rule)| retag(&mut rule.docs, Some(number)));
     // A rule that declares its head is printed with the comment of that relation.
     for relation in &mut copy.relations {
-        relation.docs = relation.declared_by.map(|rule| tag(rule.index())).unwrap_or_default();
+        retag(&mut relation.docs, relation.declared_by.map(|rule| rule.index()));
     }
     copy
 }

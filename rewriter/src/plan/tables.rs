@@ -89,7 +89,7 @@ pub(crate) fn of_partitions(
             _ if everywhere.contains(&rel) => {
                 impossible("other partitions may hold rows that no rule reads there")
             }
-            None if !is_mergeable(uses.p, table) => {
+            None if table.key.is_some() && table.columns.iter().all(|column| column.lattice.is_none()) => {
                 impossible("it has no routing, so partitions write it independently")
             }
             _ => return None,

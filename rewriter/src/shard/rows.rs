@@ -1,7 +1,7 @@
 //! Declares which rows of durable tables a cloned shard keeps.
 //!
-//! A table gets `routed by` if a column has the key, and `routed to all` if it holds no value from keyed requests. Other
-//! tables get no routing, and `rescale` then refuses to clone their rows unasked.
+//! A table gets `routed by` if all its writers put the key into one column, and `routed to all` if it holds no value from
+//! keyed requests. Other tables get `routed to partition`, and `rescale` then refuses to clone their rows unasked.
 
 use super::columns::holding;
 use super::key::plain;
@@ -10,31 +10,38 @@ use anabranch_lang::ir::summary::mentions;
 use anabranch_lang::ir::{Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Routing};
 use std::collections::BTreeSet;
 
-/// The routing of each table that has one. `keys` are the columns by which requests are routed. Without them, a state
+/// The routing of each durable table. `keys` are the columns by which requests are routed. Without them, a state
 /// machine has the data, and the tables only order its commands.
-pub(super) fn routings(p: &Protocol, keys: &[(RelId, usize)]) -> Vec<(RelId, Routing)> {
+///
+/// A key may also travel inside a list. So `by_name` proposes the column that is named like the key, where none is known to
+/// hold it. Only the check of placement shows whether that is right.
+pub(super) fn routings(p: &Protocol, keys: &[(RelId, usize)], by_name: bool) -> Vec<(RelId, Routing)> {
     let holding = holding(p, keys);
     let fed = BTreeSet::from_iter(with_request_data(p, keys).into_iter().map(|(rel, _)| rel));
-    let key = keys.first().map(|(request, at)| &p.relation(*request).columns[*at]);
     let tables =
         (0..).map(RelId).zip(&p.relations).filter(|(_, r)| r.durable && r.kind == RelationKind::Table);
     let routing = |(id, table): (RelId, &anabranch_lang::ir::Relation)| {
-        let Some(key) = key.filter(|_| fed.contains(&id)) else { return Some((id, Routing::All)) };
+        if keys.is_empty() || !fed.contains(&id) {
+            return (id, Routing::All);
+        }
         let width = table.key.unwrap_or(table.columns.len());
         // Dropping rows by a value column would leave holes in a table that is numbered, such as a log.
         let is_by_id =
             table.columns[..width].iter().any(|c| ["Req", "Id"].contains(&&*plain(p, c.ty.stream())));
-        let (_, column) = table.columns.iter().enumerate().find(|(at, column)| {
-            let is_named =
-                column.name == key.name && plain(p, column.ty.stream()) == plain(p, key.ty.stream());
-            match *at < width {
-                true => (is_named || holding.contains(&(id, *at))) && !is_read_across_keys(p, id, *at),
-                false => is_by_id && holding.contains(&(id, *at)),
-            }
-        })?;
-        Some((id, Routing::By(Expr::variable(&column.name, column.place))))
+        let has_key = |at: &usize| {
+            holding.contains(&(id, *at))
+                && if *at < width { !is_read_across_keys(p, id, *at) } else { is_by_id }
+        };
+        let key = &p.relation(keys[0].0).columns[keys[0].1];
+        let is_named = |at: &usize| {
+            let column = &table.columns[*at];
+            by_name && column.name == key.name && column.ty == key.ty && !is_read_across_keys(p, id, *at)
+        };
+        let column =
+            (0..table.columns.len()).find(has_key).or((0..width).find(is_named)).map(|at| &table.columns[at]);
+        (id, column.map_or(Routing::Own, |column| Routing::By(Expr::variable(&column.name, column.place))))
     };
-    tables.filter_map(routing).collect()
+    tables.map(routing).collect()
 }
 
 /// Whether a rule ignores this column of a table, and the result is stored or sent to a node.

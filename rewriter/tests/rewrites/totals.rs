@@ -53,7 +53,7 @@ fn views_stay_in_the_partitions_and_are_combined_in_a_step() {
 
 #[test]
 fn a_view_may_have_groups_and_several_aggregates() {
-    let rules = "view all(v => count(), max(k)) <= kv(k, v); view ones(n + m) <= all(1, n, m);
+    let rules = "view all(v => count(), max(k)) <= kv(k, v); view ones(n: u64); ones(n.saturating_add(m)) <= all(1, n, m);
         event told(req, n) <= ask(req), ones(n); reply ask(req, n) <~ told(req, n); reply ask(req, 0) <~ ask(req), !told(req, _);";
     accepted(&program(rules), PLAN, "sealing.total");
 }
