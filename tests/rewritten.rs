@@ -150,6 +150,38 @@ fn the_carried_ledger_matches() {
 }
 
 #[test]
+fn the_ledger_with_a_new_column_is_checked_in() {
+    let edit = "s/used(account: String)/used(account: String => is_payer: bool = false)/; s/used(from)/used(from, true)/";
+    Workdir::new().run(&format!(
+        "sed '{edit}' {CASES}/ledger.rs > ledger.rs; anabranch rewrite ledger.rs --plan {CASES}/ledger.plan.toml --check none --out .; \
+         diff ledger_scaled.rs {CASES}/ledger_next_scaled.rs"
+    ));
+}
+
+#[test]
+fn a_request_that_is_only_refused_needs_an_example() {
+    let dir = with(
+        "request open(k: u64, code: u64) -> () else u8 at s;
+        request peek(k: u64) -> (is_open: bool) at s;
+        at s {
+            durable table opened(k: u64);
+            event right(req, k) <= open(req, k, code), if code.wrapping_mul(2_654_435_761) % 1_000_003 == 897_048;
+            on right(req, k) { opened(k) <=; reply open(req) <~; }
+            refuse open(req, 1) <~ open(req, ..), !right(req, _);
+            reply peek(req, count(k) > 0) <~ peek(req, k), opened(k);
+        }",
+        "rewrite = 'cohash'\nkey = 'k'",
+    );
+    dir.fails(REWRITE, "`open` was only ever refused");
+    let output = dir.run(&format!("{REWRITE} --ask 'open(1, 31337)'"));
+    let report = output.split_once("compared with").unwrap().1.split_once("wrote").unwrap().0;
+    assert!(
+        report.contains("matched") && report.contains("from stored rows") && report.lines().count() == 5,
+        "{report}"
+    );
+}
+
+#[test]
 fn compiled_totals_are_those_of_all_keys() {
     is_checked_in("quota");
     let (base, scaled) = (quota::quota::protocol(), quota_scaled::quota_scaled::protocol());

@@ -27,7 +27,7 @@ pub fn run(args: &Rewrite) -> Result {
         return Err(usage(message));
     }
     let requested = args.protocol.as_deref().or(plan.as_ref().and_then(|p| p.protocol.as_deref()));
-    let original = &Original::read(&args.file, requested, None)?;
+    let original = &Original::read(&args.file, requested, None)?.asking(&args.ask)?;
     let comparison = Comparison { effort: args.check, seed: args.seed, is_compiled_later: false };
     let show = |derivation: &Derivation| match args.preconditions {
         true => print!("{derivation:#}"),

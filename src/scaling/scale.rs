@@ -52,7 +52,8 @@ pub fn run(args: &Scale) -> Result {
     let stage = |text: &str| println!("\n[{:>4} s] {text}", started.elapsed().as_secs());
     let shared = hosts::of(args)?;
     let budget = args.nodes.unwrap_or(hosts::MAX_NODES);
-    let original = &Original::read(&args.file, args.protocol.as_deref(), args.deployment.as_deref())?;
+    let original = &Original::read(&args.file, args.protocol.as_deref(), args.deployment.as_deref())?
+        .asking(&args.ask)?;
     let workload = args.workload.as_deref().map(|path| read_workload(path, &original.base)).transpose()?;
     let workload = workload.unwrap_or_default();
     let features = if args.features.is_empty() { Out::features(&args.out) } else { args.features.clone() };

@@ -28,6 +28,9 @@ pub struct Rewrite {
     /// How thoroughly to compare the result with the original protocol before writing it
     #[arg(long, value_enum, default_value_t)]
     pub check: Effort,
+    /// A request for the comparison, such as 'put("a", 1)'; repeat it for a sequence in which rare requests succeed
+    #[arg(long, value_name = "REQUEST")]
+    pub ask: Vec<String>,
     /// Seed for the requests and event orders of the comparison
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub seed: u64,

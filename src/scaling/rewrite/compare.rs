@@ -83,7 +83,7 @@ impl Comparison {
         }
         let gaps = super::validate::local_steps(original, derivation, self.seed)?;
         let help = "this takes longer if one request causes much work, as with large params; `--check none` skips the comparison";
-        let checked = crate::testing::verify::with_progress(help, || {
+        let mut checked = crate::testing::verify::with_progress(help, || {
             super::keys::check(derivation, &original.items, &options)?;
             of_sources(base, derived, &original.items, &options).map_err(|what| {
                 let message = format!(
@@ -93,16 +93,16 @@ impl Comparison {
                 Rejected::new(Exit::Vacuous, message, None)
             })
         })?;
-        print!("\ncompared with `{}`: {checked}", base.name);
         if !base.invariants.is_empty() {
-            println!("  properties were not checked: run `verify` for that");
+            checked.omitted.push("properties (`verify` checks them)".into());
         }
         if options.crashes == Some(0) && !derived.is_sharded() {
-            println!(
-                "  crashes were left out, because the plan assumes `crashes`: `verify {}` tests them",
+            checked.omitted.push(format!(
+                "crashes, because the plan assumes `crashes` (`verify {}` tests them)",
                 derived.name
-            );
+            ));
         }
+        print!("\ncompared with `{}`: {checked}", base.name);
         let answers = assumptions(derivation).find(|assumed| matches!(assumed, Assumption::Answers { .. }));
         let (exit, message) = match (checked.judgement(), answers) {
             (Judgement::Different, _) => {
@@ -127,6 +127,13 @@ impl Comparison {
             (Judgement::Vacuous, _) => (
                 Exit::Vacuous,
                 format!("nothing could be compared, so nothing is written\n  help: {UNCHECKED}"),
+            ),
+            (Judgement::Incomplete, _) if !checked.refused().is_empty() => (
+                Exit::Incomplete,
+                format!(
+                    "`{}` never succeeded, so nothing is written\n  help: give a sequence in which it does, with `--ask` for each request; {UNCHECKED}",
+                    checked.refused().join("`, `")
+                ),
             ),
             (Judgement::Incomplete, _) if !checked.lacks_only_concurrency() => (
                 Exit::Incomplete,
@@ -181,7 +188,17 @@ impl Comparison {
         let crashes = assumes_crashes(derivation).then_some(0);
         let tables = Some(derivation.tables(base));
         let extremes = !assumptions(derivation).any(|assumed| matches!(assumed, Assumption::Overflow { .. }));
-        Some(Options { defaults, budget, seed: self.seed, crashes, tables, extremes, ..Options::default() })
+        let examples = original.asks.1.clone();
+        Some(Options {
+            examples,
+            defaults,
+            budget,
+            seed: self.seed,
+            crashes,
+            tables,
+            extremes,
+            ..Options::default()
+        })
     }
 }
 
@@ -243,10 +260,8 @@ fn summary(base: &Protocol, checked: &Checked) -> String {
     if !checked.unfired_rules.is_empty() {
         text += &format!("; rules that never fired: {}", checked.unfired_rules.len());
     }
-    for (requests, how) in [(checked.unanswered(), "never answered"), (checked.refused(), "only refused")] {
-        if !requests.is_empty() {
-            text += &format!("; `{}` was {how}", requests.join("`, `"));
-        }
+    if !checked.unanswered().is_empty() {
+        text += &format!("; `{}` was never answered", checked.unanswered().join("`, `"));
     }
     if checked.ambiguous_request.is_some() {
         text += "; the original may give two different responses to a request or its retry, and their order was not compared";

@@ -1,7 +1,7 @@
 //! The protocol that is to be scaled, with the Rust around it and its deployment.
 
 use super::deployment::{OriginalDeployment, relative};
-use crate::exit::{Exit, Result, usage};
+use crate::exit::{Exit, OrUsage, Result, usage};
 use crate::source;
 use crate::writing::check::{render_diagnostic, styled};
 use anabranch_lang::ir::{Protocol, Relation, Routing, Tokens};
@@ -11,6 +11,7 @@ use anabranch_rewriter::plan::search::{Sizes, Subject};
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use anabranch_rewriter::shard::ShardKey;
 use anabranch_verifier::eval::Items;
+use anabranch_verifier::workload::{Call, parse_requests};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +22,8 @@ pub struct Original {
     pub items: Items,
     /// The original's deployment file, so that a replicated role stays replicated when it is scaled.
     pub deployment: Option<OriginalDeployment>,
+    /// The texts of `--ask`, and their requests.
+    pub asks: (Vec<String>, Vec<Call>),
 }
 
 impl Original {
@@ -31,7 +34,13 @@ impl Original {
         let mut items = Items::default();
         source::add_items(&mut items, file, &text, &base);
         let deployment = OriginalDeployment::find(file, &base.name, deployment)?;
-        Ok(Original { file: file.into(), text, base, items, deployment })
+        Ok(Original { file: file.into(), text, base, items, deployment, asks: Default::default() })
+    }
+
+    /// Adds requests that the comparison must send.
+    pub fn asking(self, texts: &[String]) -> Result<Original> {
+        let calls = parse_requests(&self.base, &self.items.requests(&self.base), texts, 1).or_usage()?;
+        Ok(Original { asks: (texts.to_vec(), calls), ..self })
     }
 
     /// The deployment's numbers of nodes, with defaults for the roles that it lacks. `instances` take precedence.

@@ -49,6 +49,9 @@ pub struct Scale {
     /// How thoroughly to compare the result with the original protocol
     #[arg(long, value_enum, default_value_t)]
     pub check: Effort,
+    /// A request for the comparison, such as 'put("a", 1)'; repeat it for a sequence in which rare requests succeed
+    #[arg(long, value_name = "REQUEST")]
+    pub ask: Vec<String>,
 }
 
 /// Upper bound of `scale --nodes` and `--hosts`, because `scale` runs all nodes on one machine.

@@ -96,6 +96,7 @@ impl Bench<'_> {
                 budget,
                 crashes,
                 tables,
+                asks: self.original.asks.0.clone(),
             };
             worker.run(job, |output| {
                 if let WorkerMessage::Compared(compared) = output { Some(compared) } else { None }

@@ -9,12 +9,13 @@ use anabranch_core::value::Value;
 use anabranch_lang::driver::settle;
 use anabranch_lang::ir::*;
 use anabranch_lang::print::rule_text;
-use anabranch_verifier::equivalence::comparison::{Checked, Options, of_sources};
+use anabranch_verifier::equivalence::comparison::{Checked, Judgement, Options, of_sources, stages};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::model::SetupError;
 use anyhow::anyhow;
 use proc_macro2::{Literal as Number, TokenStream, TokenTree};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -288,6 +289,9 @@ impl Scaled {
         places.into_iter().map(|(_, scaled, rule)| (scaled, rule)).collect()
     }
 
+    /// The number of rules that the `mutants` command takes from [`Scaled::order`] by default.
+    pub const SAMPLE: usize = 100;
+
     /// Returns the mutant for a rule, if any mutation applies.
     pub fn mutant(&self, rule: usize) -> Option<Mutant> {
         mutate(&self.derived, rule, &mut Rng::new(self.seed_of(rule)))
@@ -307,6 +311,42 @@ impl Scaled {
     /// As [`of_sources`].
     pub fn compare(&self, derived: &Protocol, options: &Options) -> Result<Checked, SetupError> {
         of_sources(&self.base, derived, &self.items, options)
+    }
+}
+
+/// By stage: how many wrong protocols it found first, and how many of those were missed without it.
+#[derive(Default)]
+pub struct Finders(BTreeMap<&'static str, [usize; 2]>);
+
+impl Finders {
+    /// Repeats a comparison without the stage that found its difference, and describes the outcome.
+    pub fn add(
+        &mut self,
+        checked: &Checked,
+        options: &Options,
+        compare: &dyn Fn(&Options) -> Result<Checked, SetupError>,
+    ) -> String {
+        let is_found = |checked: &Checked| checked.judgement() == Judgement::Different;
+        let Some(stage) = checked.stage else {
+            return if is_found(checked) { "found at the end" } else { "not found" }.into();
+        };
+        let again = compare(&Options { without: Some(stage), ..options.clone() }).ok().filter(is_found);
+        let counts = self.0.entry(stage).or_default();
+        *counts = [counts[0] + 1, counts[1] + usize::from(again.is_none())];
+        match again {
+            Some(again) => format!("found by {stage}, or else by {}", again.stage.unwrap_or("the end")),
+            None => format!("found by {stage} alone"),
+        }
+    }
+}
+
+impl fmt::Display for Finders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:<30} {:>6} {:>6}", "stage", "first", "alone")?;
+        stages().try_for_each(|stage| {
+            let [first, alone] = self.0.get(stage).copied().unwrap_or_default();
+            write!(f, "\n{stage:<30} {first:>6} {alone:>6}")
+        })
     }
 }
 

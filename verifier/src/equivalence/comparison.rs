@@ -5,11 +5,12 @@
 //! their neighbours, few enough that keys collide, and parts of earlier responses. Each script uses one
 //! [interpretation](crate::eval::symbol), called a *reading*, of the uninterpreted functions.
 //!
-//! A rewrite is first compared on its state, in `sequences`. From source, that is the only stage for a sharded protocol. A compiled
+//! The first stage is `sequences`, which compares a rewrite on its state too. From source, that is the only stage for a sharded protocol. A compiled
 //! one runs in the simulator (`shards`).
 //!
 //! The budget counts moves and ticks, not time, so a verdict is the same on every machine.
 //!
+//! If a generated request was only ever refused, the verdict is *incomplete*.
 //! If no run was complete, or no request got a response, the verdict is *vacuous*. With limited timers the original may leave any
 //! client waiting, so a protocol that never responds has only permitted histories. It is *different* nonetheless if it never answers
 //! a request that the original answers, in a scope that was explored exhaustively.
@@ -27,6 +28,7 @@ mod stages;
 pub use anabranch_lang::ir::TableSource;
 pub use result::{Checked, Evidence, Judgement};
 pub use sequences::Settled;
+pub use stages::names as stages;
 
 use super::late::late;
 use super::scopes::layout;
@@ -37,10 +39,11 @@ use crate::model::coverage::{rule_text, texts_of, unfired_rules};
 use crate::model::system::{plain, rules_of};
 use crate::model::{SetupError, System, is_effect};
 use crate::workload::{Call, Constants, Request, Requests};
+use anabranch_core::data::Schema;
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind, Tokens};
+use anabranch_lang::ir::{Constant, Head, Param, Protocol, RelId, Relation, RelationKind, Tokens};
 use anabranch_lang::print::print;
 use engine::Comparison;
 use std::cell::OnceCell;
@@ -56,6 +59,8 @@ pub struct Systems {
     pub derived: System,
     /// The original with delayed `forget` rules, if it has any.
     pub late: Option<System>,
+    /// The original's durable tables, with the schemas of their columns. Empty if nodes cannot start from stored rows.
+    pub durable_tables: Vec<(RelId, Vec<Schema>)>,
 }
 
 /// What to compare, and how much.
@@ -87,17 +92,21 @@ pub struct Options {
     pub scripts: Option<usize>,
     /// If not empty, only these requests are compared. They come from one client, unless `clients` is greater.
     pub asks: Vec<Call>,
+    /// Requests of one client with which some [settled sequences](Settled) begin.
+    pub examples: Vec<Call>,
     /// Overrides the defaults of parameters, when running from source.
     pub defaults: BTreeMap<String, Constant>,
     /// The parameters that are not reduced to small values, when running from source.
     pub fixed: BTreeSet<String>,
-    /// If the new protocol is a rewrite of the original: where it keeps the original's tables. The comparison then begins with
-    /// [settled sequences](Settled), and requires equal state.
+    /// If the new protocol is a rewrite of the original: where it keeps the original's tables. [Settled sequences](Settled) then
+    /// require equal state, and some start from stored rows.
     pub tables: Option<Vec<TableSource>>,
     /// Whether those sequences use the extremes of integer types. Compiled functions never get them, since they might not return.
     pub extremes: bool,
     /// Whether the comparison ends after those sequences.
     pub only_settled: bool,
+    /// A stage to switch off, in order to measure what only that stage finds.
+    pub without: Option<&'static str>,
 }
 
 /// The budget after each rewrite: about five seconds.
@@ -125,6 +134,8 @@ impl Default for Options {
             defaults: BTreeMap::new(),
             fixed: BTreeSet::new(),
             asks: Vec::new(),
+            examples: Vec::new(),
+            without: None,
             tables: None,
             extremes: true,
             only_settled: false,
@@ -169,6 +180,7 @@ pub fn check(
     checked.unsent_messages = sends.filter(|r| r.call.is_none()).map(|r| r.name.clone()).collect();
     checked.events = derived.relations.iter().filter(|r| is_effect(r)).map(|r| r.name.clone()).collect();
     checked.expects_concurrency = !checked.named && options.clients != Some(1) && options.requests != Some(1);
+    checked.never_replied = never_replied(&base);
     if derived.is_sharded() {
         (checked.sharded, checked.expects_concurrency) = (Some(result::ShardCoverage::of(&derived)), false);
     } else if !checked.named {
@@ -183,7 +195,7 @@ pub fn check(
     if !checked.named {
         requests.all.iter().for_each(|request| _ = checked.requests.entry(request.name.clone()).or_default());
     }
-    for Systems { base, derived, late } in all.iter().filter_map(OnceCell::get) {
+    for Systems { base, derived, late, .. } in all.iter().filter_map(OnceCell::get) {
         let halt_errors =
             |system: &System| system.halt_errors.lock().expect("the lock is not poisoned").clone();
         checked.halt_errors.extend([base].into_iter().chain(late).flat_map(halt_errors));
@@ -213,6 +225,15 @@ pub fn check(
     checked.is_rewrite_unused = !made.is_empty() && made.iter().all(|rule| unfired_rules.contains(rule));
     checked.unfired_rules = texts_of(&derived, unfired_rules);
     Ok(checked)
+}
+
+/// The requests for which no rule has a reply.
+fn never_replied(p: &Protocol) -> BTreeSet<String> {
+    let has_reply =
+        |request| p.rules.iter().any(|rule| matches!(rule.head, Head::Reply { rel, .. } if rel == request));
+    let requests =
+        (0..).map(RelId).zip(&p.relations).filter(|(_, r)| matches!(r.kind, RelationKind::Request(_)));
+    requests.filter(|(rel, _)| !has_reply(*rel)).map(|(_, r)| r.name.clone()).collect()
 }
 
 /// Whether the protocols have the roles and timers that the options name.
@@ -261,12 +282,12 @@ pub fn of_compiled(
     let fixed = fixed_params(&original.protocol, &new.protocol)
         .filter_map(|param| new.params.get_key_value(&param.name));
     let params = &fixed.chain(params).map(|(name, value)| (name.clone(), value.clone())).collect();
-    let two = Systems { base: system(base, params)?, derived: new, late: None };
+    let two = Systems { base: system(base, params)?, derived: new, late: None, durable_tables: Vec::new() };
     let both = [&*two.base.protocol, &*two.derived.protocol];
     let defaults = two.base.params.clone().into_iter().chain(two.derived.params.clone());
     let reduced = reduced(&both, defaults.filter(|(name, _)| !params.contains_key(name)).collect());
     let other = reduced.into_iter().chain(params.clone()).collect();
-    let other = Systems { base: system(base, &other)?, derived: system(derived, &other)?, late: None };
+    let other = Systems { base: system(base, &other)?, derived: system(derived, &other)?, ..two.clone() };
     // A protocol that was edited by hand may have constants of its own.
     let mut constants = Constants::of(both[0]).and(both[1]);
     constants.set(params);
@@ -447,6 +468,7 @@ fn interpreted(
             base: system(&base, items, sizes.clone()),
             derived: system(&derived, &own, Layout::default()),
             late,
+            durable_tables: items.durable_tables(&base),
         }
     };
     let symbols = closed.symbols();

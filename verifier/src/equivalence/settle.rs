@@ -4,6 +4,7 @@
 //! [`Runner::run`] takes one random schedule, and [`Runner::variants`] takes all. Both report what [`observe`] sees.
 
 mod observe;
+pub(super) mod stored;
 
 pub(super) use observe::{Aspect, Observation, Observer};
 
@@ -80,12 +81,14 @@ pub(super) struct Runner<'a> {
     pub observer: &'a Observer,
     /// The cost so far, as in [`Compared::cost`](super::Compared::cost).
     pub cost: usize,
+    /// The nodes before the first step, if they have [`stored`] rows.
+    pub recovered: Option<Vec<u32>>,
 }
 
 impl Runner<'_> {
     pub fn first(&mut self) -> State {
         State {
-            locals: self.world.first().locals,
+            locals: self.recovered.clone().unwrap_or_else(|| self.world.first().locals),
             inputs: Vec::new(),
             ids: Vec::new(),
             steps: 0,

@@ -43,6 +43,11 @@ impl Engine for Counted {
         self.counter.rest();
         (self.incarnation, self.tick) = (self.incarnation + 1, 0);
     }
+    fn recover(&mut self, durable: &Facts) -> bool {
+        self.counter.rest();
+        (self.incarnation, self.tick) = (self.incarnation + 1, 0);
+        self.engine.recover(durable)
+    }
     fn bound(&mut self, rows: usize) -> bool {
         self.engine.bound(rows)
     }

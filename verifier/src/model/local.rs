@@ -209,6 +209,22 @@ impl World {
         fresh
     }
 
+    /// The state of a node that restarts with these durable rows, if its engine [can](Engine::recover).
+    pub(crate) fn recovered(&mut self, node: usize, durable: &Rows) -> Option<u32> {
+        let fresh = self.fresh(node);
+        let mut engine = self.locals.all[fresh as usize].engine.fork();
+        engine
+            .recover(durable)
+            .then(|| self.intern_local(node, engine, 2, true, Vec::new(), &BTreeSet::new()))
+    }
+
+    /// Whether a node fails in a macro-step without inputs.
+    pub(crate) fn fails_at_once(&mut self, local: u32) -> bool {
+        let input =
+            StepInput { local, facts: Vec::new(), choice: 0, now_ms: crate::workload::BEGIN_MS, salt: 0 };
+        self.step(&input).next.is_err()
+    }
+
     fn intern_local(
         &mut self,
         node: usize,

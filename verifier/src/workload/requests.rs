@@ -404,6 +404,34 @@ impl Requests {
         self
     }
 
+    /// A random value from the pool.
+    pub(crate) fn value(&self, schema: &Schema, rng: &mut Rng, number: u32) -> Value {
+        self.pool.generate(schema, rng, number)
+    }
+
+    /// Copies values from an earlier request and its reply into the arguments of `request`. An argument usually gets the
+    /// value of its name, and sometimes another of its type.
+    pub(crate) fn reuse(
+        &self,
+        request: &mut GeneratedRequest,
+        (kind, asked, reply): (usize, &[Value], &[Value]),
+        rng: &mut Rng,
+    ) {
+        for ((name, schema), arg) in self.all[request.request].args.iter().zip(&mut request.args) {
+            let typed = Vec::from_iter(self.all[kind].parts.iter().filter(|part| part.schema == *schema));
+            let named = Vec::from_iter(typed.iter().copied().filter(|part| part.name == *name));
+            let (parts, percent) =
+                if named.is_empty() || rng.percent(15) { (typed, 50) } else { (named, 100) };
+            if !parts.is_empty()
+                && rng.percent(percent)
+                && let Some(value) = rng.pick(&parts).value(asked, reply, rng.below(4) as u32)
+            {
+                *arg = value;
+            }
+        }
+        self.shorten(request.request, &mut request.args);
+    }
+
     /// A random number or string of the given schema that the program mentions.
     pub fn constant(&self, schema: &Schema, rng: &mut Rng) -> Option<Value> {
         let all = self.constants_of(schema);

@@ -6,7 +6,7 @@ use crate::eval::Items;
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
 use anabranch_core::data::Schema;
-use anabranch_lang::ir::{Column, Protocol};
+use anabranch_lang::ir::{Column, Protocol, RelId};
 
 /// The schema of a column. A type that is declared in Rust, outside the program, becomes an enum of the variants that
 /// the program mentions, with opaque fields. If the program mentions none, the type has two distinct values.
@@ -77,5 +77,14 @@ impl Items {
     pub fn requests(&self, protocol: &Protocol) -> Vec<Request> {
         let shapes = self.shapes(protocol);
         Request::of_columns(protocol, &|column| schema(&Ty::parse(&column.ty, protocol), &shapes))
+    }
+
+    /// A protocol's durable tables and variables, with the schemas of their columns.
+    pub(crate) fn durable_tables(&self, protocol: &Protocol) -> Vec<(RelId, Vec<Schema>)> {
+        let shapes = self.shapes(protocol);
+        let tables =
+            (0..).map(RelId).zip(&protocol.relations).filter(|(_, r)| r.durable && r.is_table() && !r.ghost);
+        let of = |column: &Column| schema(&Ty::parse(&column.ty, protocol), &shapes);
+        tables.map(|(rel, table)| (rel, table.columns.iter().map(of).collect())).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Differences that the responses to short request lists do not show, each beside a correct variant.
 
-use anabranch_lang::ir::Protocol;
+use anabranch_lang::ir::{Protocol, Reconstruction, TableSource};
 use anabranch_verifier::equivalence::comparison::{
     Checked, Evidence, Judgement, Options, QUICK, of_files, of_sources,
 };
@@ -207,4 +207,51 @@ fn an_expensive_function_is_uninterpreted() {
     let inlined = changed(&changed(SIGNED, "use crate::mac;", ""), "r, mac(x)", "r, x.wrapping_add(1200)");
     let right = compare(SIGNED, &inlined, &budget(5000));
     assert!(right.judgement() == Judgement::Matched && right.symbols.is_empty(), "{right}");
+}
+
+/// Compares a rewrite of `node` that keeps its table `t`.
+fn rewritten(base: &str, derived: &str) -> Checked {
+    let [role, table] = ["node", "t"].map(String::from);
+    let source = TableSource { holders: vec![role.clone()], role, table, how: Reconstruction::Union };
+    let options = Options { tables: Some(vec![source]), only_settled: true, ..budget(100_000) };
+    compare(base, derived, &options)
+}
+
+#[test]
+fn rewrites_start_from_stored_rows_and_keep_them_in_place() {
+    let base = "protocol p; role node; request get(a: u64, b: u64) -> (v: Option<u64>) at node;
+        at node { durable table t(a: u64, b: u64 => v: u64); reply get(r, t[a, b]) <~ get(r, a, b); }";
+    let routed = |base: &str, table: &str| {
+        let derived = changed(
+            &changed(base, "role node;", "role node, partitioned;"),
+            "at node;",
+            "at node routed by a;",
+        );
+        rewritten(base, &changed(&derived, "v: u64);", &format!("v: u64) routed by {table};")))
+    };
+    assert_verdict(&routed(base, "b"), Judgement::Different, "node.0 starts with the stored row t(");
+    for table in ["a", "b where a == b"] {
+        let right = routed(base, table);
+        assert!(
+            right.different.is_none() && right.settled.as_ref().is_some_and(|settled| settled.stored > 0),
+            "{right}"
+        );
+    }
+    let unread = changed(base, "reply get(r, t[a, b])", "t(a, b, 1) <+ get(_, a, b); reply get(r, None)");
+    assert_verdict(&routed(&unread, "b"), Judgement::Different, "not where their routing says");
+}
+
+/// No name or type says that the response to `hint` is the argument of `guess`.
+#[test]
+fn a_request_succeeds_with_an_earlier_response_or_is_named() {
+    let text = "protocol p; role node; request hint(k: u64) -> (n: u64) at node; request guess(word: u64) -> () else u8 at node;
+        at node { table t(n: u64); on hint(r, k), let n = (k % 8 + 3) * 7919 * 31 { t(n) <=; reply hint(r, n) <~; }
+        reply guess(r) <~ guess(r, n), t(n); refuse guess(r, 0) <~ guess(r, n), !t(n); }";
+    assert_verdict(&compare(text, text, &budget(100_000)), Judgement::Matched, "");
+    let secret = changed(text, "hint(r, n) <~", "hint(r, 0) <~");
+    assert_verdict(
+        &compare(&secret, &secret, &budget(100_000)),
+        Judgement::Incomplete,
+        "`guess` was only ever refused",
+    );
 }

@@ -7,6 +7,8 @@ use anabranch::deploy::{Deployment, placement};
 use anabranch::launch::LaunchOptions;
 use anabranch_verifier::equivalence::comparison::{Judgement, Options, TableSource, of_compiled};
 use anabranch_verifier::equivalence::progress;
+use anabranch_verifier::model::system::rules_of;
+use anabranch_verifier::workload::{Request, parse_requests};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -36,6 +38,8 @@ pub enum Job {
         crashes: bool,
         /// Where the second keeps the tables of the first, as [`TableSource::words`].
         tables: Vec<Vec<String>>,
+        /// The texts of `--ask`.
+        asks: Vec<String>,
     },
 }
 
@@ -98,11 +102,14 @@ impl Job {
             Job::Measure(experiment, clients) => {
                 measure(experiment, protocols, *clients).map(WorkerMessage::Measured)
             }
-            Job::Compare { deployments, budget, crashes, tables } => {
+            Job::Compare { deployments, budget, crashes, tables, asks } => {
                 let ((original, deployment), (scaled, _)) =
                     (deployments.parse(0, protocols)?, deployments.parse(1, protocols)?);
                 let tables = tables.iter().map(|words| TableSource::from_words(words)).collect();
+                let rules = rules_of(original, &deployment.params).map_err(JobError::verifier)?;
                 let options = Options {
+                    examples: parse_requests(&rules, &Request::all(original), asks, 1)
+                        .map_err(JobError::verifier)?,
                     budget: *budget,
                     crashes: (!crashes).then_some(0),
                     tables,

@@ -7,16 +7,17 @@
 //! detected nor justified, or is both.
 //!
 //! - `--list` only lists the mutants.
-//! - `--verbose` prints what each comparison covered.
+//! - `--tell` prints what each comparison covered.
+//! - `--stages` repeats each comparison without the stage that found the difference.
 //! - `--right` compares the unmodified protocols, to check for false positives.
 //! - `--pair BASE SCALED` takes the protocols from two files instead.
 
-use anabranch_campaigns::mutants::{Scaled, justified};
-use anabranch_verifier::equivalence::comparison::{Judgement, Options, USUAL};
+use anabranch_campaigns::mutants::{Finders, Scaled, justified};
+use anabranch_verifier::equivalence::comparison::{Judgement, Options};
 use std::process::ExitCode;
 use std::time::Instant;
 
-const USAGE: &str = "mutants [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--list | --right]";
+const USAGE: &str = "mutants [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--stages] [--list | --right]";
 
 /// Exits silently when stdout is closed (`mutants | head`), which otherwise makes printing panic.
 fn exit_on_broken_pipe() {
@@ -33,14 +34,15 @@ fn exit_on_broken_pipe() {
 
 fn main() -> ExitCode {
     exit_on_broken_pipe();
-    let (mut from, mut count) = (0u64, 100u64);
-    let mut options = Options { budget: USUAL, ..Options::default() };
-    let (mut verbose, mut list, mut right) = (false, false, false);
+    let (mut from, mut count) = (0, Scaled::SAMPLE as u64);
+    let mut options = Options::default();
+    let (mut verbose, mut list, mut right, mut stages) = (false, false, false, false);
     let mut pairs = Vec::new();
     let mut args = std::env::args().skip(1);
     while let Some(name) = args.next() {
         let flag = match name.as_str() {
             "--tell" => Some(&mut verbose),
+            "--stages" => Some(&mut stages),
             "--list" => Some(&mut list),
             "--right" => Some(&mut right),
             _ => None,
@@ -82,6 +84,7 @@ fn main() -> ExitCode {
     let justifications = justified();
     let places = Scaled::order(&all).into_iter().enumerate().skip(from as usize).take(count as usize);
     let (mut found, mut open, mut wrong) = (0, Vec::new(), Vec::new());
+    let mut finders = Finders::default();
     for (number, (scaled, rule)) in places {
         let scaled = &all[scaled];
         let Some(mutant) = scaled.mutant(rule) else { continue };
@@ -115,11 +118,20 @@ fn main() -> ExitCode {
         match checked {
             Err(what) => println!("    {what}"),
             Ok(checked) if verbose => println!("{checked}"),
+            Ok(checked) if stages && different => {
+                println!(
+                    "    {}",
+                    finders.add(&checked, &options, &|options| scaled.compare(&mutant.protocol, options))
+                );
+            }
             Ok(_) => {}
         }
     }
     if list {
         return ExitCode::SUCCESS;
+    }
+    if stages {
+        println!("{finders}");
     }
     println!("{found} found; neither found nor argued: {open:?}; argued and found: {wrong:?}");
     ExitCode::from(u8::from(!open.is_empty() || !wrong.is_empty()))

@@ -19,8 +19,9 @@ use crate::model::retries::outlast_clients;
 use crate::model::{Scope, SetupError};
 use crate::random::Rng;
 use crate::workload::{Call, Requests};
+use anabranch_core::data::Schema;
 use anabranch_core::node::Layout;
-use anabranch_lang::ir::{Protocol, Relation, RelationKind, RoleId};
+use anabranch_lang::ir::{Protocol, RelId, Relation, RelationKind, RoleId};
 use std::collections::BTreeMap;
 
 /// Worlds are dropped once they cache this number of node states, since each state holds a whole engine.
@@ -138,14 +139,17 @@ impl<'a> Comparison<'a> {
     /// Runs each stage that applies, until there is a difference.
     pub fn run(mut self) -> Result<Checked, SetupError> {
         let table = match self.checked.named {
-            _ if self.derived.is_sharded() => stages::SHARDED,
+            _ if self.derived.is_sharded() => &stages::GENERATED[..1],
             true => stages::NAMED,
             false => stages::GENERATED,
         };
         self.checked.left_out = stages::left_out(&self);
         let table = if self.options.only_settled { &table[..1] } else { table };
         for (index, stage) in table.iter().enumerate() {
-            if self.checked.different.is_some() || !(stage.applies)(&self) {
+            if self.checked.different.is_some()
+                || self.options.without == Some(stage.name)
+                || !(stage.applies)(&self)
+            {
                 continue;
             }
             let (share, began) = ((stage.share)(&self), self.checked.cost);
@@ -178,6 +182,7 @@ impl<'a> Comparison<'a> {
                     }),
                 }
             })?;
+            self.checked.stage = self.checked.different.as_ref().map(|_| stage.name);
         }
         Ok(self.checked)
     }
@@ -226,6 +231,15 @@ impl<'a> Comparison<'a> {
         let mut late = new_worlds((self.read)(self.variant.reading), true, &self.variant, self.options)?;
         late.mirror(self.worlds.base.system.mirrored);
         Ok(late)
+    }
+
+    pub(crate) fn durable_tables(&self) -> &'a [(RelId, Vec<Schema>)] {
+        &(self.read)(0).durable_tables
+    }
+
+    /// Whether the new protocol must settle exactly as the original does.
+    pub(crate) fn is_rewrite(&self) -> bool {
+        self.options.tables.is_some() || self.derived.is_sharded()
     }
 
     fn has_forget(&self) -> bool {

@@ -4,12 +4,13 @@ use super::result::ShardCoverage;
 use super::{Checked, Evidence, Judgement, Settled};
 use crate::equivalence::timed::ROWS;
 use crate::model::local::endless;
+use anabranch_core::count;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The most items of a list that a report names.
-const LISTED: usize = 8;
+const LISTED: usize = 5;
 
 fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
     Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
@@ -21,6 +22,19 @@ fn abridged(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
         0 => joined(items),
         more => format!("{}, and {more} more", joined(items.take(LISTED))),
     }
+}
+
+/// A list after its label, or nothing if the list is empty.
+fn labelled(label: &str, items: impl ExactSizeIterator<Item = impl ToString>) -> String {
+    if items.len() == 0 { String::new() } else { format!("{label} {}", abridged(items)) }
+}
+
+/// Joins the phrases that apply and are not empty.
+fn phrases(all: impl IntoIterator<Item = (bool, String)>) -> String {
+    Vec::from_iter(
+        all.into_iter().filter(|(applies, text)| *applies && !text.is_empty()).map(|(_, text)| text),
+    )
+    .join("; ")
 }
 
 impl Checked {
@@ -35,81 +49,132 @@ impl Checked {
         (!self.values.is_empty()).then(|| Vec::from_iter(self.values.iter().map(one)).join(", "))
     }
 
-    /// What was covered, in a line or two, without the verdict.
+    /// What was compared, in one line, without the verdict.
     pub fn covered(&self) -> String {
-        self.coverage().join("; ")
+        phrases([(true, self.sequential()), (true, self.interleaved())])
     }
 
-    /// What was covered, as one short phrase per aspect.
-    fn coverage(&self) -> Vec<String> {
-        if let Some(sharded) = &self.sharded {
-            return self.shard_coverage(sharded);
-        }
+    /// What was compared for one client at a time.
+    fn sequential(&self) -> String {
+        let settled =
+            self.settled.as_ref().map_or(String::new(), |Settled { sequences, stored, tables, .. }| {
+                let stored =
+                    if *stored > 0 { format!(" ({stored} from stored rows)") } else { String::new() };
+                let tables = if tables.is_empty() {
+                    String::new()
+                } else {
+                    format!(", and equal rows in {}", count(tables.len(), "table"))
+                };
+                format!("{sequences} settled sequences{stored} with equal outputs{tables}")
+            });
+        let (long, sharded) = (self.long_runs + self.lockstep, self.sharded.clone().unwrap_or_default());
+        let ShardCoverage { shards, sequences, responses, commands, .. } = sharded;
+        let shards = Vec::from_iter(shards.iter().map(u32::to_string)).join(" and ");
+        let is_simulated = self.sharded.is_some() && self.compiled;
+        phrases([
+            (true, settled),
+            (
+                long > 0,
+                format!(
+                    "{long} long runs{}",
+                    if self.timers_limited { ", in which timers fire freely" } else { "" }
+                ),
+            ),
+            (
+                is_simulated,
+                format!("{sequences} sequences of up to {} requests, without faults", self.longest),
+            ),
+            (is_simulated, format!("{responses} equal responses in the simulator, with {shards} shards")),
+            (commands > 0, format!("{commands} commands to the state machine alone")),
+        ])
+    }
+
+    /// What was compared in several orders of events.
+    fn interleaved(&self) -> String {
         let (all, some) = self.scripts;
-        let mut out = vec![format!(
-            "{} histories from {} selected sequences of up to {} requests",
-            self.histories.0,
-            all + some,
-            self.longest
-        )];
-        if let Some(Settled { sequences, tables, .. }) = &self.settled {
-            let tables = anabranch_core::count(tables.len(), "table");
-            out.insert(
-                0,
-                format!("{sequences} settled sequences with equal outputs, and equal rows in {tables}"),
-            );
-        }
         let orders = match (all, some) {
             (_, 0) => "all interleavings".to_string(),
             (0, _) => "some interleavings".to_string(),
             _ => format!("all interleavings of {all} sequences, some of the other {some}"),
         };
-        out.push(format!("{orders}, {} crashes", if self.crashes { "with" } else { "without" }));
-        if self.timers_limited {
-            out.push("each timer fired at most a few times".to_string());
-        }
-        if self.long_runs + self.lockstep > 0 {
-            let timers = if self.timers_limited { ", in which timers fire freely" } else { "" };
-            out.push(format!("{} additional long runs{timers}", self.long_runs + self.lockstep));
-        }
-        if self.sampled_concurrent > 0 {
-            out.push(format!("{} histories of concurrent clients from random runs", self.sampled_concurrent));
-        }
-        if self.lacks_concurrency() {
-            out.push("no history of concurrent clients".to_string());
-        }
-        if self.undecided > 0 {
-            out.push(format!(
-                "{} random runs were undecided, as is every run in which a crash makes the client time out",
-                self.undecided
-            ));
-        }
-        if let Some(why) = self.stops() {
-            let unless = if self.symbols.is_empty() { "" } else { ", which your functions may rule out" };
-            out.push(format!(
-                "runs in which the original halts are compared up to that point ({why}){unless}"
-            ));
-        }
-        out
+        let (histories, crashes) = (self.histories.0, if self.crashes { "with" } else { "without" });
+        let sampled = if self.sharded.is_some() { self.concurrent } else { self.sampled_concurrent };
+        phrases([
+            (
+                all + some > 0,
+                format!(
+                    "{histories} histories from {} selected sequences of up to {} requests",
+                    all + some,
+                    self.longest
+                ),
+            ),
+            (all + some > 0, format!("{orders}, {crashes} crashes")),
+            (sampled > 0, format!("{sampled} histories of concurrent clients from random runs")),
+        ])
     }
 
-    fn shard_coverage(&self, sharded: &ShardCoverage) -> Vec<String> {
-        let ShardCoverage { shards, sequences, responses, commands, keyless, per_shard, .. } = sharded;
-        let shards = Vec::from_iter(shards.iter().map(u32::to_string)).join(" and ");
-        let lines = [
-            (true, format!("{sequences} sequences of up to {} requests, without faults", self.longest)),
-            (self.compiled, format!("{responses} equal responses in the simulator, with {shards} shards")),
-            (self.concurrent > 0, format!("{} histories of concurrent clients", self.concurrent)),
-            (self.concurrent == 0, "no history of concurrent clients".into()),
-            (*commands > 0, format!("{commands} commands to the state machine alone")),
-            (self.undecided > 0, format!("{} random runs were undecided", self.undecided)),
-            (!keyless.is_empty(), format!("these have no key, and fail: {}", abridged(keyless.iter()))),
+    /// The bounds of the comparison.
+    fn scope(&self) -> String {
+        phrases([
+            (true, self.instances()),
+            (true, joined(self.partitions.iter().map(|(role, n)| format!("{n} partitions of {role}")))),
+            (true, labelled("params:", self.params_text().into_iter())),
+            (self.timers_limited, "each timer fired at most a few times".into()),
             (
-                !per_shard.is_empty(),
-                format!("not compared, because they name a shard: {}", joined(per_shard)),
+                self.pause > 0,
+                format!("`now_ms()` advanced only between requests, by up to {} ms", self.pause),
             ),
+            (true, labelled("treated as uninterpreted functions:", self.symbols.iter())),
+        ])
+    }
+
+    /// What was not compared.
+    fn gaps(&self) -> String {
+        let mut settled: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (what, why) in self.settled.iter().flat_map(|settled| &settled.omitted) {
+            settled.entry(why).or_default().push(what);
+        }
+        let settled = settled.iter().map(|(why, what)| format!("{} ({why})", abridged(what.iter())));
+        let heads = BTreeSet::from_iter(self.unfired_rules.iter().filter_map(|rule| rule.split('(').next()));
+        let (sharded, untracked) = (
+            self.sharded.clone().unwrap_or_default(),
+            if self.compiled { " (`<=` rules are not tracked)" } else { "" },
+        );
+        let unanswered =
+            if self.histories.1 == 0 { "never answered in a complete run:" } else { "never answered:" };
+        let lists = [
+            labelled("only refused:", self.refused().into_iter()),
+            labelled(unanswered, self.unanswered().into_iter()),
+            labelled("these have no key, and fail:", sharded.keyless.iter()),
+            labelled("these name a shard:", sharded.per_shard.iter()),
+            labelled(
+                &format!("{} that never fired{untracked}, for:", count(self.unfired_rules.len(), "rule")),
+                heads.iter(),
+            ),
+            labelled("never sent:", self.unsent_messages.iter()),
+            labelled(
+                "never sent concurrently by two clients:",
+                self.never_concurrent.iter().map(|(a, b)| format!("{a} with {b}")),
+            ),
+            labelled("durable events and calls:", self.events.iter()),
+            labelled("constants not crossed by repeating a request:", self.untested_thresholds.iter()),
+            labelled(
+                &format!("runs were truncated at {ROWS} rows or messages, after:"),
+                self.too_large.iter(),
+            ),
+            labelled("assumed not to panic, although it would in some runs:", self.panics.iter()),
+            labelled("covered only by simulation (`verify`):", self.unmodelled.iter()),
         ];
-        lines.into_iter().filter_map(|(applies, line)| applies.then_some(line)).collect()
+        let runs = [
+            (self.lacks_concurrency(), "concurrent clients".into()),
+            (self.undecided > 0, format!("{} random runs were undecided", self.undecided)),
+        ];
+        let all = lists
+            .into_iter()
+            .chain(settled)
+            .chain(self.left_out.map(String::from))
+            .chain(self.omitted.clone());
+        phrases(all.map(|text| (true, text)).chain(runs))
     }
 
     /// How many instances of each role there were: `1 or 2 front, 3 witness`.
@@ -215,7 +280,8 @@ impl Checked {
             );
             writeln!(f, "  large params were reduced in both protocols:{flags}")?;
         }
-        if self.sharded.is_some() {
+        if self.sharded.is_some() && !self.settled.as_ref().is_some_and(|settled| settled.has_misplaced_rows)
+        {
             return writeln!(
                 f,
                 "  help: a response depends on other keys. It must not expose a slot, a count or another key's state; a coarser key keeps related keys together"
@@ -245,6 +311,12 @@ impl Checked {
             Judgement::Incomplete if self.is_too_large() => {
                 "INCOMPLETE: a request causes too much work to compare\n  help: bound the work with a param, and give that param a small value"
             }
+            Judgement::Incomplete if !self.named => {
+                return format!(
+                    "INCOMPLETE: no difference found, but `{}` was only ever refused\n  help: use `--ask` to give a sequence of requests in which it succeeds",
+                    self.refused().join("`, `")
+                );
+            }
             Judgement::Incomplete => {
                 "INCOMPLETE: these requests have too many interleavings, so only some were compared\n  help: raise `--max-states`, or bound timers with `--firings`"
             }
@@ -262,68 +334,31 @@ impl Checked {
         }
         .into()
     }
-
-    /// The size of the comparison, and what it left out.
-    fn write_scope(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ((base, derived), complete) = (self.states, self.histories.1);
-        let explored = format!(
-            "{base} states of the original, {derived} of the scaled protocol; {complete} complete histories"
-        );
-        let clock = if self.pause > 0 { format!("by up to {} ms", self.pause) } else { String::new() };
-        let lines = [
-            ("instances:", self.instances()),
-            ("explored:", if self.sharded.is_none() { explored } else { String::new() }),
-            ("partitions:", joined(self.partitions.iter().map(|(role, n)| format!("{n} of {role}")))),
-            ("left out:", joined(self.left_out)),
-            (&format!("runs were truncated at {ROWS} rows or messages, after:"), joined(&self.too_large)),
-            (
-                "never sent concurrently by two clients:",
-                abridged(self.never_concurrent.iter().map(|(a, b)| format!("{a} with {b}"))),
-            ),
-            ("params:", joined(self.params_text())),
-            ("covered only by simulation (`verify`):", self.unmodelled.join("; ")),
-            ("`now_ms()` advanced only between requests,", clock),
-            ("durable events and calls that were not compared:", joined(&self.events)),
-            ("constants not crossed by repeating a request:", abridged(self.untested_thresholds.iter())),
-            ("never sent:", joined(&self.unsent_messages)),
-            ("only refused:", joined(self.refused())),
-            (
-                if complete == 0 { "never answered in a complete run:" } else { "never answered:" },
-                joined(self.unanswered()),
-            ),
-        ];
-        lines
-            .iter()
-            .filter(|(_, text)| !text.is_empty())
-            .try_for_each(|(label, text)| writeln!(f, "  {label} {text}"))?;
-        let mut omitted: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (what, why) in self.settled.iter().flat_map(|settled| &settled.omitted) {
-            omitted.entry(why).or_default().push(what);
-        }
-        for (why, what) in omitted {
-            writeln!(f, "  not compared in settled sequences: {} ({why})", abridged(what.iter()))?;
-        }
-        if !self.unfired_rules.is_empty() {
-            let which = if self.compiled { " (`<=` rules are not tracked)" } else { "" };
-            writeln!(f, "  rules that never fired{which}: {}", self.unfired_rules.len())?;
-            self.unfired_rules.iter().take(LISTED).try_for_each(|rule| writeln!(f, "    {rule}"))?;
-        }
-        if self.unfired_rules.len() > LISTED {
-            writeln!(f, "    and {} more", self.unfired_rules.len() - LISTED)?;
-        }
-        Ok(())
-    }
 }
 
+/// Without a difference, the report has five lines: the verdict, two on what was compared, the scope, and what was not
+/// compared. Remedies and warnings follow only if there is something to do.
 impl fmt::Display for Checked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let judgement = self.judgement();
-        match judgement {
-            Judgement::Different => self.write_difference(f)?,
-            _ => writeln!(f, "{}", self.verdict())?,
-        }
-        if judgement == Judgement::Matched || self.lacks_only_concurrency() {
-            self.coverage().iter().try_for_each(|line| writeln!(f, "  {line}"))?;
+        if self.judgement() == Judgement::Different {
+            self.write_difference(f)?;
+            if !self.symbols.is_empty() {
+                writeln!(f, "  treated as uninterpreted functions: {}", self.symbols.join(", "))?;
+            }
+        } else {
+            let verdict = self.verdict();
+            let (verdict, help) = verdict.split_at(verdict.find('\n').unwrap_or(verdict.len()));
+            write!(f, "{verdict}")?;
+            let lines = [
+                ("one client", self.sequential(), "nothing"),
+                ("interleaved", self.interleaved(), "nothing"),
+                ("scope", self.scope(), "none"),
+                ("not compared", self.gaps(), "anything beyond this scope"),
+            ];
+            for (label, text, otherwise) in &lines {
+                write!(f, "\n  {label}: {}", if text.is_empty() { otherwise } else { text.as_str() })?;
+            }
+            writeln!(f, "{help}")?;
         }
         if self.lacks_only_concurrency() && self.sharded.is_none() {
             writeln!(
@@ -331,26 +366,11 @@ impl fmt::Display for Checked {
                 "  help: name concurrent requests with `verify --against --ask --clients 2`, or raise `--max-states` and omit `--seeds`"
             )?;
         }
-        if self.different.is_none() {
-            self.write_scope(f)?;
-        }
-        if judgement == Judgement::Matched && !self.unsent_messages.is_empty() && !self.named {
-            writeln!(
-                f,
-                "  help: behaviour that never occurred was not compared; reach it with `verify --against --ask`"
-            )?;
-        }
-        if !self.symbols.is_empty() {
-            writeln!(f, "  treated as uninterpreted functions: {}", self.symbols.join(", "))?;
-        }
-        for expression in &self.panics {
-            writeln!(f, "  assumed not to panic, although it would in some runs: {expression}")?;
-        }
         if let Some(why) = self.stops() {
             let unless = if self.symbols.is_empty() { "" } else { ", unless your functions rule it out" };
             writeln!(
                 f,
-                "  warning: the original itself halts in some runs ({why}). Its parts would halt separately, so fix that first{unless}"
+                "  warning: the original itself halts in some runs ({why}), which are compared up to that point. Its parts would halt separately, so fix that first{unless}"
             )?;
         }
         if let Some(request) = &self.ambiguous_request {

@@ -16,12 +16,16 @@ pub(super) const FIXED: usize = 100;
 pub struct Checked {
     /// The first difference.
     pub different: Option<Difference>,
+    /// The stage that found it.
+    pub stage: Option<&'static str>,
     /// The number of scripts for which all interleavings were compared, and the number of other scripts.
     pub scripts: (usize, usize),
     /// Whether the user listed the requests to send. Otherwise they are generated.
     pub named: bool,
     /// Stages that options have switched off.
     pub left_out: Option<&'static str>,
+    /// What else the caller has left out, for the report.
+    pub omitted: Vec<String>,
     /// See [`System::unmodelled`](crate::model::System::unmodelled).
     pub unmodelled: Vec<&'static str>,
     /// The largest number of requests in a script.
@@ -61,6 +65,10 @@ pub struct Checked {
     pub(crate) answerable: BTreeSet<String>,
     /// Requests that got a response other than a refusal.
     pub served: BTreeSet<String>,
+    /// Requests that were refused or redirected in a settled sequence.
+    pub(super) refusals: BTreeSet<String>,
+    /// Requests to which the original has no reply, so that no arguments make them succeed.
+    pub(super) never_replied: BTreeSet<String>,
     /// Pairs of requests, sorted by name, that two clients never sent in a compared history.
     pub(crate) never_concurrent: BTreeSet<(String, String)>,
     /// Whether some scope had a crash.
@@ -168,7 +176,7 @@ pub enum Judgement {
     Different,
     /// Nothing was compared.
     Vacuous,
-    /// Named requests were not compared exhaustively; or a request causes too much work to be compared; or no
+    /// Named requests were not compared exhaustively; or a generated request was only ever refused; or a request causes too much work to be compared; or no
     /// history of concurrent clients was compared ([`Checked::lacks_only_concurrency`]); or the responses of a sharded protocol's
     /// original vary from run to run.
     Incomplete,
@@ -203,6 +211,7 @@ impl Checked {
             }
             () if self.histories.1 == 0 || !answered || self.is_rewrite_unused => Judgement::Vacuous,
             () if !self.unmet_requirements.is_empty() => Judgement::Vacuous,
+            () if !self.named && !self.refused().is_empty() => Judgement::Incomplete,
             () => Judgement::Matched,
         }
     }
@@ -249,10 +258,16 @@ impl Checked {
             .collect()
     }
 
-    /// Requests whose only responses were refusals.
+    /// Requests whose only responses were refusals, although a rule could reply.
     pub fn refused(&self) -> Vec<&str> {
-        let answered = self.requests.iter().filter(|(_, (_, answered))| *answered > 0);
-        answered.map(|(name, _)| name.as_str()).filter(|name| !self.served.contains(*name)).collect()
+        let answered = self.requests.iter().filter(|(_, (_, answered))| *answered > 0).map(|(name, _)| name);
+        let all = BTreeSet::from_iter(answered.chain(&self.refusals));
+        let could_succeed = |name: &&String| self.served.is_empty() || !self.never_replied.contains(*name);
+        all.into_iter()
+            .filter(|name| !self.served.contains(*name))
+            .filter(could_succeed)
+            .map(String::as_str)
+            .collect()
     }
 
     /// Requests that only the original answers.
@@ -332,16 +347,16 @@ impl Checked {
         }
     }
 
-    /// Records a response that both protocols gave in a settled sequence of this length. Only a sharded protocol's verdict
-    /// depends on these: any other must also be compared with concurrency and faults.
+    /// Records a response that both protocols gave in a settled sequence of this length. Only for a sharded protocol
+    /// does it count as a history: any other must also be compared with concurrency and faults.
     pub(super) fn add_response(&mut self, request: &str, is_reply: bool, length: usize) {
+        if is_reply { &mut self.served } else { &mut self.refusals }.insert(request.into());
         if let Some(sharded) = &mut self.sharded {
             sharded.sequences += 1;
             self.histories = (self.histories.0 + 1, self.histories.1 + 1);
             (self.longest, self.taken) = (self.longest.max(length), self.taken.max(length));
             let (sent, answered) = self.requests.entry(request.into()).or_default();
             (*sent, *answered) = (*sent + 1, *answered + 1);
-            self.served.extend(is_reply.then(|| request.into()));
         }
     }
 

@@ -72,6 +72,7 @@ pub(super) fn compare(
             }
             false => "faults, since shards crash separately (`verify` simulates them)",
         }),
+        never_replied: super::never_replied(rules[0]),
         ..Checked::default()
     };
     let mut test = Test { checked, coverage, rng: Rng::new(options.seed) };
@@ -79,7 +80,12 @@ pub(super) fn compare(
         true => pairs
             .iter()
             .try_for_each(|pair| pair.named(&options.asks).map(|asks| test.sequence(pair, asks)))?,
-        false => test.generated(&pairs, params, options),
+        false => {
+            for pair in pairs.iter().filter(|_| !options.examples.is_empty()) {
+                test.sequence(pair, pair.named(&options.examples)?);
+            }
+            test.generated(&pairs, params, options);
+        }
     }
     let Test { mut checked, coverage, .. } = test;
     for pair in &pairs {
@@ -106,8 +112,8 @@ struct Test {
 impl Test {
     fn generated(&mut self, pairs: &[Pair], params: &BTreeMap<String, Value>, options: &Options) {
         let workloads = Vec::from_iter(pairs.iter().map(|pair| pair.workload(params)));
-        self.checked.requests = pairs[0].keyed().map(|name| (name.to_owned(), (0, 0))).collect();
-        if self.checked.requests.is_empty() {
+        pairs[0].keyed().for_each(|name| _ = self.checked.requests.entry(name.to_owned()).or_default());
+        if self.checked.requests.is_empty() || self.checked.different.is_some() {
             return;
         }
         let asks = self.asks(&pairs[0], &workloads[0], machines::COMMANDS);

@@ -1,6 +1,7 @@
 //! The table of stages. A stage chooses cases, and hands each to a method of the [engine](super::engine).
 //!
-//! To add a stage, write a function for its cases, and add a row to [`GENERATED`].
+//! To add a stage, write a function for its cases, and add a row to [`GENERATED`]. Each stage must find a wrong protocol
+//! that all others miss.
 
 use super::engine::Comparison;
 use super::growth;
@@ -19,8 +20,7 @@ use crate::workload::script::{Between, long_script, repeated_script, respelled_s
 use crate::workload::text::has_text;
 use crate::workload::{Call, Requests};
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::summary::mentions;
-use anabranch_lang::ir::{RelationKind, RoleId, query};
+use anabranch_lang::ir::{RoleId, query};
 use std::collections::BTreeSet;
 
 /// Runs the case with a number. Returns false if the stage has no further cases.
@@ -54,9 +54,9 @@ macro_rules! stages {
     };
 }
 
-/// The stages for requests that the comparison generates.
+/// The stages for requests that the comparison generates. A sharded protocol has only the first, also for named requests.
 pub(super) const GENERATED: &[Stage] = stages! { c:
-    "settled sequences"            if c.options.tables.is_some(), 500, min 1 => Each(sequences::episode);
+    "settled sequences"            if c.is_rewrite() && c.options.scripts != Some(0) || is_full(c), if c.is_rewrite() { 500 } else { 20 }, min 1 => Each(sequences::episode);
     "long runs with faults"        if is_free(c) && needs_three(c), if c.is_finite { 33 } else { 67 } => Each(long_runs);
     "short sequences"              if c.options.scripts != Some(0), if is_free(c) && !c.is_finite { 33 } else { 100 } => Each(short);
     "growing sequences"            if is_full(c), 20 => Each(growing);
@@ -65,14 +65,11 @@ pub(super) const GENERATED: &[Stage] = stages! { c:
     "long sequences"               if is_full(c), 20 => Each(long_sequences);
     "timers in a request's tick"   if is_full(c) && has_free_timers(c), 10 => Scopes(timer_in_tick);
     "a second client"              if is_full(c) && c.options.clients.is_none() && c.is_finite, 10 => Scopes(second_client);
-    "remaining pairs of requests"  if is_full(c) && c.options.clients.is_none(), 10 => Each(remaining_pairs);
     "single requests"              if is_full(c) && needs_three(c), 10 => Each(single_requests);
-    "long runs in place of pairs"  if is_full(c) && c.checked.longest < 2 && c.checked.long_runs == 0, 33 => Each(pairs_in_time);
     "calls and durable events"     if !c.effects.is_empty(), 10, min 1 => Each(effects);
     "concurrent clients"           if needs_races(c), if c.checked.lacks_concurrency() { 33 } else { 10 }, min 1 => Each(races);
     "respelled texts"              if is_full(c) && has_texts(c), 5 => Each(respelled);
     "repeated requests"            if is_full(c), 10 => Each(repeated);
-    "restarts"                     if is_full(c) && may_crash(c) && reads_start(c), 10, min 20_000 => Scopes(restarts);
 };
 
 /// The stages for requests that the user names.
@@ -82,10 +79,10 @@ pub(super) const NAMED: &[Stage] = stages! { c:
     "other timer schedules"        if c.checked.open.is_none(), 10 => Each(named_schedules);
 };
 
-/// The stages for a sharded protocol that is not compiled.
-pub(super) const SHARDED: &[Stage] = stages! { c:
-    "sequences across shards"      if c.options.scripts != Some(0), 500, min 1 => Each(sequences::episode);
-};
+/// The names of the stages for generated requests.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    GENERATED.iter().map(|stage| stage.name)
+}
 
 /// Scripts of concurrent clients that are tried beyond the budget, while no concurrent history has been compared.
 const RACE_ATTEMPTS: usize = 4;
@@ -166,10 +163,6 @@ fn has_texts(c: &Comparison<'_>) -> bool {
     c.requests.all.iter().flat_map(|request| &request.args).any(|(_, schema)| has_text(schema))
 }
 
-fn reads_start(c: &Comparison<'_>) -> bool {
-    c.base.rules.iter().flat_map(mentions).any(|read| c.base.relation(read.rel).kind == RelationKind::Start)
-}
-
 fn one_client(c: &Comparison<'_>, calls: &[Call]) -> Scope {
     c.plain_scope(&[calls.to_vec()], 0, 0)
 }
@@ -207,17 +200,7 @@ fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
             if pauses { timed::redundant_roles(&mut c.worlds.base, calls, &mut rng)? } else { Vec::new() };
         c.scratch.redundant_roles = Some((kind, roles));
     }
-    timed_pair(c)
-}
-
-/// Timed runs in the default size, for the case that searches have reached only single requests.
-fn pairs_in_time(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
-    c.select(&c.sizes[0].clone(), 0, false)?;
-    timed_pair(c)
-}
-
-/// A timed run of the next pair of requests, which a third one sometimes follows.
-fn timed_pair(c: &mut Comparison<'_>) -> Result<bool, SetupError> {
+    // The next pair of requests, which a third one sometimes follows.
     let (number, kinds) = (c.checked.long_runs, c.requests.all.len());
     let (mut rng, first) = (
         Rng::part(!c.options.seed, number as u64),
@@ -385,16 +368,6 @@ fn second_client(c: &mut Comparison<'_>) -> Vec<Scope> {
     scripts.iter().map(|clients| c.plain_scope(clients, 0, 0)).collect()
 }
 
-/// The pairs of concurrent requests that the short sequences did not cover.
-fn remaining_pairs(c: &mut Comparison<'_>, _: usize) -> Result<bool, SetupError> {
-    let Some(template) = never_concurrent(&c.checked, c.requests).next() else { return Ok(false) };
-    let clients = with_rng(c, |c, rng| c.script(template, rng));
-    c.alternate_partitions();
-    let fits = c.search(&c.plain_scope(&clients, 0, 0))?;
-    c.needs_races |= !fits;
-    Ok(fits)
-}
-
 /// Each request alone, with many arguments and three instances of each role. Other runs of that size cost so much that there are few.
 fn single_requests(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
     let Some(size) = c.uniform(3) else { return Ok(false) };
@@ -493,20 +466,6 @@ fn repeated(c: &mut Comparison<'_>, number: usize) -> Result<bool, SetupError> {
         c.checked.untested_thresholds.remove(&(times as i128));
     }
     Ok(round < 3)
-}
-
-/// One request twice, which may reveal a crash between them, and then another, which may reveal what the restart did. Requests
-/// that go to different nodes come first, since those nodes start separately.
-fn restarts(c: &mut Comparison<'_>) -> Vec<Scope> {
-    let role = |kind: usize| {
-        c.derived.relations.iter().find(|r| r.name == c.requests.all[kind].name).map(|r| r.role)
-    };
-    let kinds = c.requests.all.len();
-    let mut pairs = Vec::from_iter((0..kinds).flat_map(|a| (0..kinds).map(move |b| (a, b))));
-    pairs.sort_by_key(|(a, b)| (role(*a) == role(*b), c.roles[*a] != c.roles[*b]));
-    let mut rng = Rng::part(c.options.seed, 6);
-    let template = |(a, b)| Template { first: [a, a, b].map(Some), requests: 3, ..Template::alone(0) };
-    pairs.into_iter().map(|pair| c.plain_scope(&c.script(template(pair), &mut rng), 1, 0)).collect()
 }
 
 /// All assignments of the named requests to clients and instances, each with the index of a size that has the instances

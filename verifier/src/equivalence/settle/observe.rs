@@ -1,4 +1,4 @@
-//! What a settled step shows: outputs, alarms, and the tables of the original.
+//! What a settled step shows: outputs, alarms, the tables of the original, and rows that are not where their routing says.
 //!
 //! Two protocols generate different ids for the same thing. So each id gets a *canonical name* in the step in which it is
 //! first seen, which depends only on the rows that contain it.
@@ -12,7 +12,9 @@ use crate::tick_values::hash;
 use crate::workload::call::replaced;
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
-use anabranch_lang::ir::{Combination, Lattice, Reconstruction, RelId, Relation, RoleId, TableSource};
+use anabranch_lang::ir::{
+    Combination, Lattice, Reconstruction, RelId, Relation, RoleId, Routing, TableSource,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The `node` of canonical ids.
@@ -23,6 +25,8 @@ const CANONICAL: u32 = u32::MAX;
 pub(in crate::equivalence) enum Aspect {
     /// Whether a node stops.
     Stop,
+    /// The rows of a table, named `role.table`, that are in another partition than their routing says.
+    Misplaced(String),
     /// The first response to the request of a step: `refused` or `redirected` if it is no reply, and then its values.
     Response(u32),
     /// The rows of a call or durable event.
@@ -50,6 +54,8 @@ pub(in crate::equivalence) struct Observer {
     tables: Vec<Table>,
     /// By node: its alarms and warnings, each with a name that all parts of the instance share.
     alarms: Vec<Vec<(RelId, String)>>,
+    /// The tables whose routing names one partition for each row, by node.
+    routed: Vec<(usize, RelId, Aspect)>,
 }
 
 impl Observer {
@@ -91,7 +97,15 @@ impl Observer {
             };
             alarms.map(|(role, (rel, relation))| (rel, name(role, relation))).collect()
         };
+        let routed = |node: usize| {
+            let tables = own(node).filter(|(_, (_, r))| {
+                r.is_table() && matches!(r.routing, Some(Routing::By(_) | Routing::To(_)))
+            });
+            let aspect = |role, r: &Relation| Aspect::Misplaced(format!("{}.{}", p.role(role).name, r.name));
+            Vec::from_iter(tables.map(|(role, (rel, r))| (node, rel, aspect(role, r))))
+        };
         Observer {
+            routed: (0..world.positions.len()).flat_map(routed).collect(),
             tables: tables.into_values().collect(),
             alarms: (0..world.positions.len()).map(alarms).collect(),
         }
@@ -148,6 +162,16 @@ impl Observer {
         );
         for table in &self.tables {
             facts.extend(table.rows(world, &state).into_iter().map(|row| (table.aspect.clone(), row)));
+        }
+        for (node, rel, aspect) in &self.routed {
+            let is_elsewhere = |row: &&Row| {
+                world.system.receivers(*rel, world.positions[*node].instance, row) != [*node as u32]
+            };
+            facts.extend(
+                rows(world, state.locals[*node], *rel)
+                    .filter(is_elsewhere)
+                    .map(|row| (aspect.clone(), row.clone())),
+            );
         }
         name_new_ids(&facts, &mut state.ids);
         let mut seen = Observation::new();
