@@ -14,12 +14,14 @@ use anabranch_verifier::validation::{Validation, validate};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The budget of each comparison: a hundred settled sequences.
-const BUDGET: usize = 20_000;
+/// The budget of each comparison: 150 settled sequences, of which a third start from stored rows, and a third have extreme values.
+const BUDGET: usize = 30_000;
 /// The percentage of accepted plans that are also compared with concurrent clients and crashes.
 const WITH_FAULTS: usize = 3;
 /// The percentage of programs that are also decoupled, named, hoisted, sharded, and given a sequencer for other keys than `k`.
 const WITH_CUTS: usize = 20;
+/// A program with at most this number of rules gets all those steps, and along all its cuts.
+const SMALL: usize = 7;
 /// A program loses fewer rules than this.
 const REMOVALS: usize = 8;
 /// The most steps of a plan.
@@ -89,11 +91,15 @@ fn compare(program: &Protocol, derivation: &Derivation, options: &Options) -> (O
     };
     let excuses = |assumed: &Assumption| match assumed {
         Assumption::Key { .. } => true,
+        Assumption::Overflow { .. } => {
+            checked.settled.as_ref().is_some_and(|settled| settled.has_original_stopped)
+        }
         Assumption::Answers { .. } => checked.ambiguous_request.is_some(),
         other => matches!(other, Assumption::Commute { .. }),
     };
     let is_excused = !checked.halt_errors.is_empty() && checked.evidence != Evidence::Settled
-        || assumptions().any(excuses);
+        || assumptions().any(excuses)
+            && !checked.settled.as_ref().is_some_and(|settled| settled.has_misplaced_rows);
     let outcome = match checked.judgement() {
         Judgement::Different if is_excused => Outcome::Excused,
         Judgement::Different => Outcome::Wrong,
@@ -121,7 +127,7 @@ impl Report {
     pub fn run(&mut self, seed: u64) {
         let (mut text, mut rng) = (program::program(seed), Rng::part(seed, 1));
         // Few programs can be partitioned as they are, so most lose the rules that one partitioning refuses.
-        let step = match text.contains("request swap") {
+        let step = match text.contains("request swap") && rng.percent(80) {
             true => Rewrite::carry("node", "k"),
             false => Rewrite::Partial { role: "node".into(), key: "k".into(), sequencer: "sequencer".into() },
         };
@@ -145,6 +151,7 @@ impl Report {
         let (mut taken, mut current) = (Vec::new(), base.clone());
         for depth in 0..DEPTH {
             // A program has far more cuts than keys, so only some are cut.
+            let is_small = depth == 0 && base.rules.len() <= SMALL;
             let (mut accepted, has_cuts) = (Vec::new(), rng.percent(WITH_CUTS));
             let mut all =
                 caught(|| steps::all(&current)).unwrap_or_else(|panic| self.panicked(text, &panic.0));
@@ -158,7 +165,8 @@ impl Report {
                     Rewrite::Partial { key, .. } => key != "k",
                     other => !["carry", "cohash", "split_message"].contains(&other.name()),
                 };
-                if depth > 0 && (accepted.len() > 2 || rng.percent(50)) || is_cut && (is_common || !has_cuts)
+                if depth > 0 && (accepted.len() > 2 || rng.percent(50))
+                    || is_cut && !is_small && (is_common || !has_cuts)
                 {
                     continue;
                 }
@@ -187,7 +195,7 @@ impl Report {
                 *self.outcomes.entry(name).or_default().entry(outcome).or_default() += 1;
                 match outcome {
                     Outcome::Refused => *self.refusals.entry(why).or_default() += 1,
-                    Outcome::Wrong => return self.wrong.push(reduced(text, &plan, &options)),
+                    Outcome::Wrong => return self.wrong.push(reduced(text, &plan, &options, &why)),
                     _ => {}
                 }
             }
@@ -248,15 +256,18 @@ fn plan_of(steps: Vec<Rewrite>) -> Plan {
     Plan { name: "scaled".into(), steps: steps.collect(), ..Plan::default() }
 }
 
-/// Describes a wrong result, without the lines of its program that it does not need.
-fn reduced(text: &str, plan: &Plan, options: &Options) -> String {
+/// Describes a wrong result, without the lines of its program that are not needed for a difference in the same place.
+fn reduced(text: &str, plan: &Plan, options: &Options, why: &str) -> String {
+    let place = |why: &str| why.lines().find(|line| line.ends_with(':')).map(String::from);
     let outcome =
         |lines: &[&str]| parse(&lines.join("\n")).ok().map(|program| check(&program, plan, options));
     let mut lines = Vec::from_iter(text.lines());
     for index in (0..lines.len()).rev().cycle().take(2 * lines.len()) {
         let fewer =
             Vec::from_iter(lines.iter().enumerate().filter(|(at, _)| *at != index).map(|(_, line)| *line));
-        if fewer.len() < lines.len() && outcome(&fewer).is_some_and(|(outcome, _)| outcome == Outcome::Wrong)
+        if fewer.len() < lines.len()
+            && outcome(&fewer)
+                .is_some_and(|(outcome, now)| outcome == Outcome::Wrong && place(&now) == place(why))
         {
             lines = fewer;
         }

@@ -5,6 +5,7 @@
 //! - [`items`] has a program for each item of each precondition.
 //! - [`pinned`] runs the regression programs, for which a rewrite was found to be wrong.
 //! - [`mutants`] perturbs the programs of the rewriter's tests.
+//! - [`stages`] measures which wrong protocols each stage of the comparison alone finds.
 //!
 //! This is a separate crate because the verifier does not depend on the rewriter, and the rewriter runs nothing.
 
@@ -15,10 +16,12 @@ use anabranch_verifier::model::{SetupError, System};
 use std::sync::Arc;
 
 pub mod campaign;
+mod idioms;
 pub mod items;
 pub mod mutants;
 pub mod pinned;
 pub mod program;
+pub mod stages;
 pub mod steps;
 
 /// One instance of every role.

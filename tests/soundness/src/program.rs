@@ -1,8 +1,10 @@
 //! Generates ordinary programs from the whole language, without regard to any precondition.
 //!
 //! Each program has a random handful of relations, so that its few rules combine them in many ways. Columns are keys or
-//! values, and only columns of one sort are joined. Some programs are invalid, which the campaign counts.
+//! values, and only columns of one sort are joined. A table may lack writers or readers, and have rows from an earlier version.
+//! Some programs are invalid, which the campaign counts.
 
+use crate::idioms::{self, IDIOMS, Idiom};
 use anabranch_verifier::random::Rng;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,19 +23,20 @@ enum Kind {
 struct Relation {
     name: &'static str,
     kind: Kind,
-    /// One letter for each column: `r` for a `Req`, `k` for a key, `v` for a value.
+    /// One letter for each column: `r` for a `Req`, `k` for a key, `v` for a value, `s` for a signed value.
     sorts: &'static str,
     /// The declaration after the name.
     columns: &'static str,
 }
 
 /// The relations to choose from, each with the percentage of large programs that have it.
-const RELATIONS: [(usize, &str, Kind, &str, &str); 24] = [
+const RELATIONS: [(usize, &str, Kind, &str, &str); 30] = [
     (100, "put", Kind::Request, "rkv", "(k: u64, v: u64)"),
     (45, "get", Kind::Request, "rk", "(k: u64)"),
     (50, "swap", Kind::Request, "rkk", "(k: u64, j: u64)"),
     (60, "all", Kind::Request, "r", "()"),
     (20, "set", Kind::Request, "rv", "(v: u64)"),
+    (8, "book", Kind::Request, "rks", "(k: u64, s: i32)"),
     (30, "pass", Kind::Message, "kv", "(k: u64, v: u64) to node"),
     (10, "hint", Kind::Message, "v", "(v: u64) to node"),
     (10, "tick", Kind::Timer, "", " every 1s"),
@@ -41,6 +44,11 @@ const RELATIONS: [(usize, &str, Kind, &str, &str); 24] = [
     (15, "touched", Kind::Event, "kv", "(k: u64, v: u64)"),
     (41, "happened", Kind::Event, "", "()"),
     (12, "amount", Kind::Event, "v", "(v: u64)"),
+    (5, "later", Kind::Event, "k", "(k: u64)"),
+    (10, "archive", Kind::Table, "kkv", "(j: u64, k: u64 => v: u64)"),
+    (10, "links", Kind::Table, "kk", "(k: u64, j: u64)"),
+    (8, "zone", Kind::Table, "kk", "(k: u64 => z: u64 = 0)"),
+    (8, "cents", Kind::Table, "ks", "(k: u64 => s: i32)"),
     (90, "data", Kind::Table, "kv", "(k: u64 => v: u64)"),
     (45, "member", Kind::Table, "k", "(k: u64)"),
     (20, "pairs", Kind::Table, "kv", "(k: u64, v: u64)"),
@@ -71,17 +79,21 @@ const PLAIN: [(&[&str], &str); 8] = [
 pub fn program(seed: u64) -> String {
     let mut rng = Rng::part(seed, 0);
     // The more rules a program has, the more likely one of them prevents a rewrite.
-    let density = *rng.pick(&[35, 50, 70, 100]);
+    let idiom = rng.percent(40).then(|| *rng.pick(IDIOMS));
+    let density = if idiom.is_some() { *rng.pick(&[0, 0, 20, 50]) } else { *rng.pick(&[35, 50, 70, 100]) };
     // In some programs everything has a key, as in a store; in others nothing has two.
     let (is_keyed, careful_percent) = (rng.percent(35), *rng.pick(&[70, 90, 100, 100]));
     let chosen = RELATIONS.iter().filter(|(percent, name, _, sorts, _)| match *name {
+        _ if let Some((needed, _)) = idiom => {
+            needed.contains(name) || *percent >= 90 || rng.percent(*percent) && rng.percent(density)
+        }
         "swap" => rng.percent(if is_keyed { 90 } else { 10 }),
         _ if is_keyed => sorts.contains('k') && (rng.percent(*percent) || *percent > 30 && rng.percent(50)),
         _ => rng.percent(*percent) && (*percent > 40 || rng.percent(density)),
     });
     let relations =
         chosen.map(|&(_, name, kind, sorts, columns)| Relation { name, kind, sorts, columns }).collect();
-    Generator { rng, relations, careful_percent, bound: Vec::new() }.program(seed)
+    Generator { rng, relations, careful_percent, bound: Vec::new() }.program(seed, idiom)
 }
 
 struct Generator {
@@ -98,10 +110,13 @@ const STORED: &[Kind] = &[Kind::Table, Kind::Var, Kind::Lattice];
 const STATE: &[Kind] = &[Kind::Table, Kind::Var, Kind::Lattice, Kind::View];
 
 impl Generator {
-    fn program(mut self, seed: u64) -> String {
+    fn program(mut self, seed: u64, idiom: Option<Idiom>) -> String {
         let mut globals = vec![format!("protocol random_{seed};"), "role node;".into()];
-        let (mut locals, durable) = (Vec::new(), if self.rng.percent(25) { "durable " } else { "" });
+        let (mut locals, durable_percent) = (Vec::new(), *self.rng.pick(&[0, 50, 100]));
         for Relation { name, kind, sorts, columns } in self.relations.clone() {
+            let is_durable = ["archive", "zone", "links"].contains(&name)
+                || self.rng.percent(durable_percent / if name == "peak" { 4 } else { 1 });
+            let durable = if is_durable { "durable " } else { "" };
             match kind {
                 Kind::Request => globals.push(format!("request {name}{columns} -> (v: u64) at node;")),
                 Kind::Message => {
@@ -127,7 +142,18 @@ impl Generator {
                 Kind::View => locals.push(format!("view {name}{columns};")),
             }
         }
-        for relation in self.relations.clone() {
+        let (given, rules) = idiom.unwrap_or_default();
+        locals.extend(idioms::choose(rules, &mut self.rng).lines().map(String::from));
+        let has_plain_reply = idiom.is_some() && self.rng.percent(70);
+        locals.extend(has_plain_reply.then(|| "reply put(r, 0) <~ put(r, ..);".into()));
+        for relation in
+            self.relations.clone().into_iter().filter(|relation| !has_plain_reply || relation.name != "put")
+        {
+            let is_unwritten =
+                relation.name == "archive" || relation.kind == Kind::Table && self.rng.percent(8);
+            if is_unwritten || given.contains(&relation.name) || idiom.is_some() && relation.name == "data" {
+                continue;
+            }
             let least =
                 usize::from(PLAIN.iter().all(|(names, _)| *names != [relation.name]) || self.rng.percent(25));
             for _ in 0..least + usize::from(relation.kind != Kind::Request && self.rng.percent(20)) {
@@ -136,6 +162,7 @@ impl Generator {
         }
         for (names, rule) in PLAIN {
             if names.iter().all(|name| self.relations.iter().any(|relation| relation.name == *name))
+                && !given.contains(&names[0])
                 && self.rng.percent(75)
             {
                 locals.push(rule.into());
@@ -147,11 +174,11 @@ impl Generator {
             let effect = head.and_then(|head| self.effect(&head, false)).filter(|(_, own)| own.is_empty());
             locals.extend(effect.map(|(effect, _)| format!("{effect} {body};")));
         }
-        if self.rng.percent(35) {
+        if idiom.is_none() && self.rng.percent(35) {
             let (name, body) = (self.of(&["alarm", "warning"]), self.body(false));
             locals.push(format!("view {name}(why: String);\n{name}(String::from(\"look\")) <= {body};"));
         }
-        if self.rng.percent(25) {
+        if self.rng.percent(if idiom.is_none() { 25 } else { 5 }) {
             globals.push(
                 "role peer;\nrequest heard() -> (v: u64) at peer;\nmessage tell(k: u64, v: u64) to peer;"
                     .into(),
@@ -260,6 +287,7 @@ impl Generator {
                 _ if deletes && (sort != 'k' || !self.rng.percent(self.careful_percent)) => "_".into(),
                 'r' => self.variable('r')?,
                 'k' => self.key(),
+                's' => self.variable('s').unwrap_or_else(|| "-1".into()),
                 _ => self.aggregate(if kind == Kind::Message { 10 } else { 50 }),
             });
         }
@@ -332,9 +360,12 @@ impl Generator {
         let known = self.bound.clone();
         let mut args = Vec::new();
         for sort in relation.sorts.chars() {
-            let earlier = Vec::from_iter(known.iter().filter(|name| name.starts_with(sort)));
+            let earlier =
+                Vec::from_iter(known.iter().filter(|name| name.starts_with(sort) && !args.contains(*name)));
+            let may_be_later = args.is_empty() && relation.sorts.starts_with("kk");
             args.push(match sort {
                 _ if !earlier.is_empty()
+                    && !(may_be_later && self.rng.percent(50))
                     && self.rng.percent(if sort == 'v' { 5 } else { self.careful_percent }) =>
                 {
                     self.rng.pick(&earlier).to_string()
@@ -359,7 +390,8 @@ impl Generator {
     }
 
     fn key(&mut self) -> String {
-        self.variable('k').unwrap_or_else(|| "1".into())
+        let form = if self.rng.percent(5) { self.of(&["@ / 2", "@ % 2", "@ + 1"]) } else { "@" };
+        self.variable('k').map_or_else(|| "1".into(), |key| form.replace('@', &key))
     }
 
     fn value(&mut self) -> String {
@@ -368,13 +400,15 @@ impl Generator {
         let keyed = self.any(STATE).filter(|relation| relation.columns.contains("=>"));
         match (self.rng.below(100), keyed) {
             (..6, Some(table)) => {
-                format!(
-                    "{}[{}].unwrap_or(0)",
-                    table.name,
-                    if table.sorts == "v" { String::new() } else { self.key() }
-                )
+                let key = Vec::from_iter((1..table.sorts.len()).map(|_| self.key()));
+                format!("({}[{}].unwrap_or(0) as u64)", table.name, key.join(", "))
             }
-            (..70, _) => a,
+            (..40, _) if let Some(signed) = self.variable('s') => format!("({signed} as u64)"),
+            (..65, _) => a,
+            (..72, _) => self
+                .of(&["@ * #", "9 / @", "3 - @", "(u64::MAX - @)", "@.wrapping_sub(#)"])
+                .replace('@', &a)
+                .replace('#', &b),
             _ => self
                 .of(&["@ / 2", "@ % 3", "@.min(#)", "@.saturating_add(#)", "@ + 1", "@ - #", "@.max(#)"])
                 .replace('@', &a)

@@ -49,13 +49,18 @@ fn scan(dir: &Path, out: &mut BTreeSet<String>) {
     }
 }
 
-/// A new item needs an entry, or a reason.
-#[test]
-fn every_item_of_the_source_has_an_entry() {
+/// The names of all items in the rewriter's source.
+pub fn of_the_source() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     scan(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../rewriter/src"), &mut found);
     assert!(found.len() > 40, "the source was not read: {found:?}");
-    let entries = all();
+    found
+}
+
+/// A new item needs an entry, or a reason.
+#[test]
+fn every_item_of_the_source_has_an_entry() {
+    let (found, entries) = (of_the_source(), all());
     let known: BTreeSet<&str> = entries
         .iter()
         .filter_map(|e| e.item.split_once('.').map(|(_, name)| name))

@@ -4,4 +4,5 @@ mod alone;
 mod apart;
 mod items;
 mod pinned;
+mod preconditions;
 mod soundness;

@@ -8,6 +8,7 @@
 //! soundness accepted target/tmp/accepted # the programs and plans that the rewriter's tests have recorded
 //! soundness mutants target/tmp/accepted  # all mutants of those programs
 //! soundness mutants DIR 3/50 [20000]     # the fourth of 50 parts of them, each compared within a number of moves
+//! soundness stages                       # which wrong protocols each stage of the comparison alone finds
 //! ```
 
 use anabranch_soundness::campaign::{self, Report};
@@ -24,6 +25,13 @@ fn main() -> ExitCode {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let number = |text: &str| text.parse::<u64>().ok();
     match words[..] {
+        ["stages"] => match anabranch_soundness::stages::ablate(&mut |line| println!("{line}")) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(problem) => {
+                eprintln!("{problem:#}");
+                ExitCode::FAILURE
+            }
+        },
         ["try", file] => attempt(file),
         ["accepted", path] => accepted(path),
         ["mutants", path, ref rest @ ..] if rest.len() <= 2 => {
@@ -52,7 +60,7 @@ fn main() -> ExitCode {
 
 fn usage() -> ExitCode {
     eprintln!(
-        "soundness FIRST SECONDS | show SEED | try FILE | pinned PAGE [TITLE] | accepted DIR | mutants DIR [PART/PARTS [MOVES]]"
+        "soundness FIRST SECONDS | show SEED | try FILE | pinned PAGE [TITLE] | accepted DIR | mutants DIR [PART/PARTS [MOVES]] | stages"
     );
     ExitCode::from(2)
 }

@@ -61,8 +61,7 @@ pub struct SmallScope {
 pub struct Entry {
     /// The item: `functional.one-atom`.
     pub item: &'static str,
-    /// Declarations and rules of `node`, for the template in [`Entry::text`]. Text before a `|||` goes before the
-    /// roles' rules.
+    /// Declarations and rules of `node`, for [`in_template`].
     pub rules: &'static str,
     /// The rewrite.
     pub spec: RewriteSpec,
@@ -108,6 +107,8 @@ pub const WITHOUT: &[(&str, &str)] = &[
     ("sender", "split_message: a preparation, which is validated tick by tick"),
     ("checks", "the result would not be a valid protocol"),
     ("bug", "a bug in the rewriter, reported instead of a panic"),
+    ("one-clock", "carry: the model has one clock"),
+    ("placement", "the other items refuse first; this one catches what they miss"),
     ("view", "carry: cannot be forced; the rewriter's tests have its refusals"),
     ("created-key", "shard: the comparison omits per-shard requests; the rewriter's tests have its refusal"),
     ("arithmetic", "a stop ends a comparison; the rewriter's tests have its refusals"),
@@ -146,15 +147,20 @@ fn routed(p: &Protocol, relation: &str, column: &str) -> Routings {
     Routings([(RelId(found as u32), Routing::All)].into())
 }
 
+/// A program with these declarations and rules at `node`. Text before a `|||` goes before the roles' rules.
+pub fn in_template(rules: &str) -> String {
+    let (before, rules) = rules.split_once("|||").unwrap_or(("", rules));
+    format!(
+        "protocol p;\nrole node;\nrole peer;\nrequest a(k: u64) -> (n: u64) at node;\n\
+         request b(k: u64) -> (n: u64) at node;\nmessage ping(k: u64) to peer;\nmessage pong(k: u64) to node;\n\
+         {before}\nat peer {{ pong(k) @ p <~ ping(k), node(p); }}\nat node {{\n{rules}\n}}\n"
+    )
+}
+
 impl Entry {
     /// The whole program.
     pub fn text(&self) -> String {
-        let (before, rules) = self.rules.split_once("|||").unwrap_or(("", self.rules));
-        format!(
-            "protocol p;\nrole node;\nrole peer;\nrequest a(k: u64) -> (n: u64) at node;\n\
-             request b(k: u64) -> (n: u64) at node;\nmessage ping(k: u64) to peer;\nmessage pong(k: u64) to node;\n\
-             {before}\nat peer {{ pong(k) @ p <~ ping(k), node(p); }}\nat node {{\n{rules}\n}}\n"
-        )
+        in_template(self.rules)
     }
 
     /// Applies the rewrite; if `forced`, without checking its precondition.
