@@ -289,7 +289,7 @@ fn nothing_is_compared_in_a_size_that_is_not_permitted() {
         let out = anabranch(&[&["rewrite", &rules, "--plan", &plan], more].concat());
         text(&out.stdout) + &text(&out.stderr)
     };
-    assert!(rewrite("s.len() == 1 && t.len() - 2 == s.len()", &[]).contains("instances: 1 s, 3 t\n"));
+    assert!(rewrite("s.len() == 1 && t.len() - 2 == s.len()", &[]).contains("scope: 1 s, 3 t\n"));
     assert!(rewrite("s.len() > 20", &[]).contains("`require` needs 21 instances of `s`"));
     assert!(rewrite("s.len() < s.len()", &[]).contains("any numbers of instances that were tried"));
     rewrite("s.len() > 20", &["--check", "none", "--out", dir.to_str().expect("text")]);

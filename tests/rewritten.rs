@@ -151,7 +151,7 @@ fn the_carried_ledger_matches() {
 
 #[test]
 fn the_ledger_with_a_new_column_is_checked_in() {
-    let edit = "s/used(account: String)/used(account: String => is_payer: bool = false)/; s/used(from)/used(from, true)/";
+    let edit = "s/used(account: String)/used(account: String => is_payer: bool = true)/; s/used(from)/used(from, true)/";
     Workdir::new().run(&format!(
         "sed '{edit}' {CASES}/ledger.rs > ledger.rs; anabranch rewrite ledger.rs --plan {CASES}/ledger.plan.toml --check none --out .; \
          diff ledger_scaled.rs {CASES}/ledger_next_scaled.rs"

@@ -13,37 +13,110 @@ use anabranch_test_support::TempDir;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A version of a protocol with the rows `t(a, b)`. `get(b)` counts the rows that have this `b`.
-macro_rules! version {
-    ($name:ident($a:ident, $b:ident): [$($role:tt)*] put [$($put:tt)*] get [$($get:tt)*] t $($table:tt)*) => {
-        mod $name {
-            anabranch::protocol! {
-                protocol rows;
-                $($role)*;
-                request put($a: u64, $b: u64) -> () at store $($put)*;
-                request get($b: u64) -> (n: u64) at store $($get)*;
-                at store {
-                    durable table t $($table)*;
-                    reply put(req) <~ put(req, ..);
-                    #[allow(placement)]
-                    t(a, b) <= put(_, a, b);
-                    #[allow(placement)]
-                    reply get(req, count(a)) <~ get(req, b), t(a, b);
-                    #[allow(placement)]
-                    reply get(req, 0) <~ get(req, b), !t(_, b);
-                }
-            }
+// Versions of a protocol with the rows `t(a, b)`. `get(b)` counts the rows that have this `b`.
+
+mod original {
+    anabranch::protocol! {
+        protocol rows;
+        role store;
+        request put(a: u64, b: u64) -> () at store;
+        request get(b: u64) -> (n: u64) at store;
+        at store {
+            durable table t(a: u64, b: u64);
+            t(a, b) <= put(_, a, b);
+            reply put(req) <~ put(req, ..);
+            event found(req => count(a)) <= get(req, b), t(a, b);
+            reply get(req, found[req].unwrap_or(0)) <~ get(req, _);
         }
-    };
+    }
 }
 
-version!(original(a, b): [role store] put [] get [] t(a: u64, b: u64));
-version!(by_other_column(a, b): [role store, partitioned] put [routed by a] get [routed by b] t(a: u64, b: u64) routed by a);
-version!(by_key(a, b): [role store, partitioned] put [routed by b] get [routed by b] t(a: u64, b: u64) routed by b);
-version!(with_equation(a, b): [role store, partitioned] put [routed by a / 100] get [routed by b]
-    t(a: u64, b: u64) routed by a / 100 where b == a / 100);
-version!(sharded_by_other_column(a, b): [sharded; role store] put [routed by b] get [routed by b] t(a: u64, b: u64) routed by a);
-version!(sharded_by_key(a, b): [sharded; role store] put [routed by b] get [routed by b] t(a: u64, b: u64) routed by b);
+mod by_other_column {
+    anabranch::protocol! {
+        protocol rows;
+        role store, partitioned;
+        request put(a: u64, b: u64) -> () at store routed by a;
+        request get(b: u64) -> (n: u64) at store routed by b;
+        at store {
+            durable table t(a: u64, b: u64) routed by a;
+            t(a, b) <= put(_, a, b);
+            reply put(req) <~ put(req, ..);
+            #[allow(placement)]
+            event found(req => count(a)) <= get(req, b), t(a, b);
+            #[allow(placement)]
+            reply get(req, found[req].unwrap_or(0)) <~ get(req, _);
+        }
+    }
+}
+
+mod by_key {
+    anabranch::protocol! {
+        protocol rows;
+        role store, partitioned;
+        request put(a: u64, b: u64) -> () at store routed by b;
+        request get(b: u64) -> (n: u64) at store routed by b;
+        at store {
+            durable table t(a: u64, b: u64) routed by b;
+            t(a, b) <= put(_, a, b);
+            reply put(req) <~ put(req, ..);
+            event found(req => count(a)) <= get(req, b), t(a, b);
+            reply get(req, found[req].unwrap_or(0)) <~ get(req, _);
+        }
+    }
+}
+
+mod with_equation {
+    anabranch::protocol! {
+        protocol rows;
+        role store, partitioned;
+        request put(a: u64, b: u64) -> () at store routed by a / 100;
+        request get(b: u64) -> (n: u64) at store routed by b;
+        at store {
+            durable table t(a: u64, b: u64) routed by a / 100 where b == a / 100;
+            t(a, a / 100) <= put(_, a, _);
+            reply put(req) <~ put(req, ..);
+            event found(req => count(a)) <= get(req, b), t(a, b);
+            reply get(req, found[req].unwrap_or(0)) <~ get(req, _);
+        }
+    }
+}
+
+mod sharded_by_other_column {
+    anabranch::protocol! {
+        protocol rows;
+        sharded;
+        role store;
+        request put(a: u64, b: u64) -> () at store routed by b;
+        request get(b: u64) -> (n: u64) at store routed by b;
+        at store {
+            durable table t(a: u64, b: u64) routed by a;
+            #[allow(placement)]
+            t(a, b) <= put(_, a, b);
+            reply put(req) <~ put(req, ..);
+            #[allow(placement)]
+            event found(req => count(a)) <= get(req, b), t(a, b);
+            #[allow(placement)]
+            reply get(req, found[req].unwrap_or(0)) <~ get(req, _);
+        }
+    }
+}
+
+mod sharded_by_key {
+    anabranch::protocol! {
+        protocol rows;
+        sharded;
+        role store;
+        request put(a: u64, b: u64) -> () at store routed by b;
+        request get(b: u64) -> (n: u64) at store routed by b;
+        at store {
+            durable table t(a: u64, b: u64) routed by b;
+            t(a, b) <= put(_, a, b);
+            reply put(req) <~ put(req, ..);
+            event found(req => count(a)) <= get(req, b), t(a, b);
+            reply get(req, found[req].unwrap_or(0)) <~ get(req, _);
+        }
+    }
+}
 
 const ROWS: u64 = 12;
 

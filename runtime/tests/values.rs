@@ -235,7 +235,8 @@ anabranch::protocol! {
         booked(k, max(n)) <+ book(_, k, n);
         reply book(req) <~ book(req, ..);
         view total(=> sum(n * factor)) <= booked(_, n);
-        view share(k => 100 / n) <= booked(k, n);
+        table share(k: u64, percent: u64);
+        share(k, 100 / n) <= booked(k, n);
 
         table prices(price: Price);
         table cheap(price: Price);

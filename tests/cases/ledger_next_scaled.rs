@@ -1,6 +1,6 @@
 //! `ledger_scaled`: ledger, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Original: `ledger`, checksum 331070777b6be853, in "ledger.rs"
+//! Original: `ledger`, checksum 288850e416ce7860, in "ledger.rs"
 //!
 //! Steps, each with the preconditions that were checked:
 //!
@@ -41,7 +41,7 @@ anabranch::protocol! {
 
     at bank {
         durable table funds(account: String => amount: i64) routed by account;
-        durable table used(account: String => is_payer: bool = false) routed by account;
+        durable table used(account: String => is_payer: bool = true) routed by account;
         event claim(account: String, req: Req);
         event moved(req: Req, from: String, to: String, amount: i64);
         event funds_arrived(account: String, amount: i64);
