@@ -181,7 +181,7 @@ fn rows_that_break_an_equation_are_refused_and_return_to_the_original() {
     ] {
         assert!(error.contains(broken), "{error}");
     }
-    let one = Deployment::local(whole, &[1]).durable_in(&*dir);
+    let one = Deployment::local(whole, &[1]).durable_in(&dir);
     convert(whole, &one).unwrap();
     assert_eq!(found(whole, &one, &[]), Ok(ROWS));
 }
@@ -190,7 +190,7 @@ fn rows_that_break_an_equation_are_refused_and_return_to_the_original() {
 fn rows_that_keep_an_equation_are_found_by_either_side() {
     let (dir, stated, whole) =
         (TempDir::new("misplaced-equation"), with_equation::rows::protocol(), original::rows::protocol());
-    assert_eq!(found(whole, &Deployment::local(whole, &[1]).durable_in(&*dir), &rows(|n| n)), Ok(ROWS));
+    assert_eq!(found(whole, &Deployment::local(whole, &[1]).durable_in(&dir), &rows(|n| n)), Ok(ROWS));
     let three = deployment(stated, 3, &dir);
     convert(stated, &three).unwrap();
     assert_eq!(found(stated, &three, &[]), Ok(ROWS));

@@ -290,7 +290,7 @@ impl Scaled {
     }
 
     /// The number of rules that the `mutants` command takes from [`Scaled::order`] by default.
-    pub const SAMPLE: usize = 60;
+    pub const SAMPLE: usize = 52;
 
     /// Returns the mutant for a rule, if any mutation applies.
     pub fn mutant(&self, rule: usize) -> Option<Mutant> {

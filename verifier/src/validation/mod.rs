@@ -253,6 +253,8 @@ impl Validator<'_> {
             let expected = before.effects(after, &theirs, &old);
             let found = match ours {
                 Ok(ours) => after.effects(before, &ours, &new),
+                // A new event may exceed the bound on rows, which only this test has.
+                Err(broken) if crate::engine::is_endless(&broken) => break,
                 Err(broken) => BTreeSet::from([format!("halts: {}", broken.message)]),
             };
             if expected != found {

@@ -144,12 +144,7 @@ impl Check<'_> {
         };
         if let Some((_, row)) = &writer.clause.head {
             let is_everywhere = spread == Spread::Whole && !p.is_sharded();
-            rows.admit(
-                relation,
-                (&mut m.terms, row),
-                Some(spread).filter(|_| !writer.is_exempt),
-                is_everywhere,
-            );
+            rows.admit(relation, (&mut m.terms, row), (!writer.is_exempt).then_some(spread), is_everywhere);
         }
         if !writer.is_exempt && !rows.has_fixed_place && self.is_torn(writer, spread, &rows) {
             rows.spread = Some(Spread::Shares);

@@ -99,7 +99,8 @@ pub(super) fn episode(c: &mut Comparison<'_>, number: usize) -> Result<bool, Set
         _ => c.requests.some(&mut rng).with_extremes(c.options.extremes && is_rewrite),
     };
     // Random steps extend the user's examples, but not named requests.
-    let (given, layout) = (if asks.is_empty() && number % 5 == 0 { examples } else { asks }, c.layout(size));
+    let (given, layout) =
+        (if asks.is_empty() && number.is_multiple_of(5) { examples } else { asks }, c.layout(size));
     let given = match have_places(given, c.base, &layout) {
         true => dealt(given, 1, c.base, &layout).remove(0).remove(0),
         false => Vec::new(),
