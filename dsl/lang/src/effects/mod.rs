@@ -2,7 +2,7 @@
 //!
 //! An error *cancels* its match if the rules show that the input then has no effect at all. Any other error in a rule with
 //! an event *stops* the node, before the tick is logged or sent. Views and standing rules have no input, and stop the node
-//! only on an overflow that is [`lasting`]. Ghosts have no effect, so their errors stop nothing.
+//! only on an overflow that is [`lasting()`]. Ghosts have no effect, so their errors stop nothing.
 
 pub(crate) mod firings;
 pub mod guards;
@@ -186,7 +186,7 @@ fn marked(p: &Protocol, mark: impl Fn(&Expr, OnError) -> Option<OnError>) -> Pro
 pub struct Exposed {
     /// The rule.
     pub rule: RuleId,
-    /// Whether the error is an overflow that is [`lasting`].
+    /// Whether the error is an overflow that is [`lasting()`].
     pub is_lasting: bool,
     /// The expression.
     pub place: Place,

@@ -129,7 +129,7 @@ impl<'p> Ranges<'p> {
         self.column(rel, column) == Range::Unbounded || self.bits(rel, column).is_some_and(|bits| bits < 64)
     }
 
-    /// The places in a role's rules over state where an overflow may [last](super::lasting).
+    /// The places in a role's rules over state where an overflow may [last](super::lasting()).
     pub fn overflows(&self, role: RoleId) -> Vec<Exposed> {
         let (stopping, mut found) = (super::lasting(self.p, role), BTreeMap::new());
         for StateRule { id, rule } in state_rules(self.p, role).iter().filter(|_| !stopping.is_empty()) {
