@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release -p anabranch-campaigns --bin mutants -- [--from N] [--faults N] [--budget N] [--seed N]`
 //!
-//! Rules are picked from all scaled protocols under `protocols`, and each gets one bug. Mutants that clients cannot
-//! observe are justified ("argued") in `tests/campaigns/testdata/mutants.txt`. The run fails if a mutant is neither
+//! Rules are picked from all scaled protocols under `protocols`, and each gets one bug. Mutants that the comparison
+//! misses are justified ("argued") in `tests/campaigns/testdata/mutants.txt`. The run fails if a mutant is neither
 //! detected nor justified, or is both.
 //!
 //! - `--list` only lists the mutants.
